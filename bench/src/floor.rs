@@ -2,9 +2,9 @@
 //!
 //! It receives requests, checks the CRC-32C of each batch, sets its base offset, writes it to the
 //! partition's file, and responds. It serves fetches from the same files. It is a practical lower
-//! bound to compare brokers with, not a product: alone it never syncs. It keeps nothing after it exits,
-//! overwrites full files from the start, lets clients use unlimited memory, and supports only the
-//! requests that the generator and the runner send.
+//! bound to compare brokers with, not a product: alone it never syncs. It keeps nothing after it
+//! exits, overwrites full files from the start, lets clients use unlimited memory, and supports
+//! only the requests that the generator and the runner send.
 //!
 //! With followers, it responds only when they and it have synced the batch (`replicator`).
 //!
@@ -50,7 +50,8 @@ pub struct FloorOptions {
     pub file_bytes_max: u64,
 }
 
-/// A minimal Kafka server that gives a lower bound for a broker's cost. It is listening, but not yet running.
+/// A minimal Kafka server that gives a lower bound for a broker's cost. It is listening, but not
+/// yet running.
 pub struct Floor {
     listener: TcpListener,
     poller: Poller,
@@ -128,7 +129,8 @@ impl Floor {
         self
     }
 
-    /// Runs the event loop until the stop flag is set: accepts connections, handles requests, replicates their batches, and completes waiting fetches.
+    /// Runs the event loop until the stop flag is set: accepts connections, handles requests,
+    /// replicates their batches, and completes waiting fetches.
     ///
     /// # Errors
     /// If the epoll or the listener fails. A client's mistake only closes its connection.
@@ -160,7 +162,8 @@ impl Floor {
         Ok(())
     }
 
-    /// Syncs the requests of this iteration locally and on all followers, and only then sends their responses. Does nothing without followers, where responses are sent at once.
+    /// Syncs the requests of this iteration locally and on all followers, and only then sends their
+    /// responses. Does nothing without followers, where responses are sent at once.
     fn replicate_and_respond(&mut self, served: &[Ready]) -> io::Result<()> {
         let Some(replicator) = &mut self.replicator else {
             return Ok(());
@@ -205,7 +208,8 @@ impl Floor {
         self.parked.retain(|parked| *parked != token);
     }
 
-    /// Reads from a ready connection, and handles its complete requests. Returns false if the connection must be closed.
+    /// Reads from a ready connection, and handles its complete requests. Returns false if the
+    /// connection must be closed.
     fn handle_event(
         &mut self,
         Ready {
@@ -233,7 +237,8 @@ impl Floor {
         ) && (self.replicator.is_some() || connection.flush(token, &self.poller).is_ok())
     }
 
-    /// Handles the complete requests in a connection's input, until a fetch has to wait for data. Returns false if a request is invalid or unsupported.
+    /// Handles the complete requests in a connection's input, until a fetch has to wait for data.
+    /// Returns false if a request is invalid or unsupported.
     fn handle_requests(
         token: usize,
         connection: &mut Connection,
@@ -272,7 +277,8 @@ impl Floor {
             .min()
     }
 
-    /// Responds to the waiting fetches that have data now or have timed out, and handles the requests queued behind them.
+    /// Responds to the waiting fetches that have data now or have timed out, and handles the
+    /// requests queued behind them.
     fn complete_waiting_fetches(&mut self) -> io::Result<()> {
         if self.parked.is_empty() {
             return Ok(());

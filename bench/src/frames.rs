@@ -104,7 +104,8 @@ pub(crate) fn build_batch(shape: BatchShape, seed: u64) -> Result<Bytes, BenchEr
         .map_err(|error| BenchError::Workload(format!("the batch: {error}")))
 }
 
-/// Builds a Produce request with the same batch for each partition. `shared_batch` has the bytes of `batch`. The frame refers to it for its last batch, so that many frames need little cache.
+/// Builds a Produce request with the same batch for each partition. `shared_batch` has the bytes of
+/// `batch`. The frame refers to it for its last batch, so that many frames need little cache.
 pub(crate) fn build_produce_frame(
     topic: &str,
     acks: i16,
@@ -154,7 +155,8 @@ pub(crate) struct FetchLimits {
 }
 
 impl FetchFrame {
-    /// Encodes a Fetch request once, and finds the position of its first fetch offset, so that the offsets can be patched before each send.
+    /// Encodes a Fetch request once, and finds the position of its first fetch offset, so that the
+    /// offsets can be patched before each send.
     pub(crate) fn new(
         topic: &str,
         partitions: &[u32],

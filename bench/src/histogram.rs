@@ -104,7 +104,8 @@ impl Histogram {
         }
     }
 
-    /// The value that `fraction` (0 to 1) of the recorded values do not exceed, rounded up to the end of its bucket. 0 if there are none.
+    /// The value that `fraction` (0 to 1) of the recorded values do not exceed, rounded up to the
+    /// end of its bucket. 0 if there are none.
     #[must_use]
     #[expect(
         clippy::cast_precision_loss,
@@ -144,7 +145,8 @@ fn bucket_of(nanos: u64) -> usize {
     (u64::from(shift) * BUCKETS_PER_POWER + (nanos >> shift)) as usize
 }
 
-/// The largest value that falls into a bucket. Small values have a bucket each, and above them each power of two has `BUCKETS_PER_POWER` buckets.
+/// The largest value that falls into a bucket. Small values have a bucket each, and above them each
+/// power of two has `BUCKETS_PER_POWER` buckets.
 fn bucket_upper_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < 2 * BUCKETS_PER_POWER {

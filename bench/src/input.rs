@@ -36,7 +36,8 @@ impl ReceiveBuffer {
         }
     }
 
-    /// Reads once from a non-blocking socket, as much as fits into the buffer. A short read means that the socket is drained.
+    /// Reads once from a non-blocking socket, as much as fits into the buffer. A short read means
+    /// that the socket is drained.
     pub(crate) fn fill(&mut self, mut source: impl Read) -> io::Result<ReadOutcome> {
         self.reserve_for_frame()?;
         let free_space = self.buffer.get_mut(self.end..).unwrap_or_default();
@@ -71,7 +72,8 @@ impl ReceiveBuffer {
         Ok(Some(frame))
     }
 
-    /// The bytes at a position returned by [`ReceiveBuffer::next_frame`]. Valid until the next `fill`.
+    /// The bytes at a position returned by [`ReceiveBuffer::next_frame`]. Valid until the next
+    /// `fill`.
     pub(crate) fn bytes(&self, range: Range<usize>) -> &[u8] {
         self.buffer.get(range).unwrap_or_default()
     }
@@ -100,7 +102,8 @@ impl ReceiveBuffer {
         }
     }
 
-    /// Makes sure that the pending frame fits: moves the unread bytes to the front of the buffer, and grows it if necessary.
+    /// Makes sure that the pending frame fits: moves the unread bytes to the front of the buffer,
+    /// and grows it if necessary.
     fn reserve_for_frame(&mut self) -> io::Result<()> {
         if self.start == self.end {
             self.start = 0;

@@ -24,7 +24,8 @@ pub struct Placement {
 }
 
 impl BlockingClient {
-    /// Requests the leader's address and the number of in-sync replicas of each of the partitions `0..partitions`.
+    /// Requests the leader's address and the number of in-sync replicas of each of the partitions
+    /// `0..partitions`.
     ///
     /// # Errors
     /// If the topic does not exist, or one of the partitions has no leader.
@@ -151,7 +152,8 @@ impl Leaders {
             .collect()
     }
 
-    /// The partitions of the leader that [`Leaders::addresses`] gives to connection number `connection` of `connections`, and its index among that leader's connections.
+    /// The partitions of the leader that [`Leaders::addresses`] gives to connection number
+    /// `connection` of `connections`, and its index among that leader's connections.
     pub(crate) fn assignment_of(
         &self,
         connection: usize,
@@ -179,7 +181,8 @@ impl Leaders {
         self.offsets(EARLIEST)
     }
 
-    /// Sends ListOffsets for `timestamp` to each leader. Returns the offsets in the order of the partitions.
+    /// Sends ListOffsets for `timestamp` to each leader. Returns the offsets in the order of the
+    /// partitions.
     fn offsets(&mut self, timestamp: i64) -> Result<Vec<i64>, BenchError> {
         let mut offset_by_partition = BTreeMap::new();
         for node in &mut self.nodes {

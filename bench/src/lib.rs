@@ -69,7 +69,8 @@ pub fn run(workload: &Workload, address: SocketAddr) -> Result<Outcome, BenchErr
     run_with_callback(workload, address, &mut |_| {})
 }
 
-/// Like [`run`], and calls `on_boundary` on the generator's thread at the start and the end of the measured time. It must be quick, because nothing is sent in the meantime.
+/// Like [`run`], and calls `on_boundary` on the generator's thread at the start and the end of the
+/// measured time. It must be quick, because nothing is sent in the meantime.
 ///
 /// # Errors
 /// Like [`run`].

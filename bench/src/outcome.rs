@@ -1,7 +1,8 @@
 //! The results of a run: [`Outcome`], with everything counted in the measured time.
 //!
-//! It contains what the generator observed and what the generator itself used. The program that started
-//! the broker measures the broker's usage, between [`Boundary::Start`] and [`Boundary::End`].
+//! It contains what the generator observed and what the generator itself used. The program that
+//! started the broker measures the broker's usage, between [`Boundary::Start`] and
+//! [`Boundary::End`].
 //!
 //! An outcome is returned only if every response was successful. Otherwise
 //! [`BenchError::Refused`](crate::BenchError::Refused) contains it, for inspection only.
@@ -70,7 +71,8 @@ pub struct Outcome {
     pub answers: Vec<AckedBatch>,
 }
 
-/// A batch that was acknowledged. Times are microseconds since the Unix epoch, as in a broker's log.
+/// A batch that was acknowledged. Times are microseconds since the Unix epoch, as in a broker's
+/// log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckedBatch {
     /// The partition.

@@ -85,7 +85,8 @@ impl Poller {
         )?)
     }
 
-    /// Waits until a socket is ready or the monotonic clock reaches `deadline`, in nanoseconds. Puts the ready sockets into `ready`.
+    /// Waits until a socket is ready or the monotonic clock reaches `deadline`, in nanoseconds.
+    /// Puts the ready sockets into `ready`.
     pub(crate) fn wait(
         &mut self,
         deadline: Option<u64>,
@@ -137,7 +138,8 @@ impl Poller {
         Ok(())
     }
 
-    /// Sets the timer to an absolute `deadline` in nanoseconds, or disarms it. Skips the system call if nothing changes.
+    /// Sets the timer to an absolute `deadline` in nanoseconds, or disarms it. Skips the system
+    /// call if nothing changes.
     fn set_timer(&mut self, deadline: Option<u64>) -> io::Result<()> {
         if self.timer_deadline == deadline {
             return Ok(());

@@ -96,8 +96,9 @@ impl Context {
     }
 }
 
-/// Runs a workload against a cluster: builds the load for its mode, opens the connections, measures, and verifies the result.
-/// Calls `on_boundary` at the start and the end of the measured time.
+/// Runs a workload against a cluster: builds the load for its mode, opens the connections,
+/// measures, and verifies the result. Calls `on_boundary` at the start and the end of the measured
+/// time.
 pub(crate) fn run(
     workload: &Workload,
     address: SocketAddr,
@@ -187,8 +188,9 @@ fn verify_sample(workload: &Workload, leaders: &mut Leaders) -> Result<Verified,
     Ok(verified)
 }
 
-/// Rejects a benchmark run that has had error responses, or no responses, or whose records cannot be verified.
-/// For a run that has produced, `produced` has the leaders and the high watermarks before it.
+/// Rejects a benchmark run that has had error responses, or no responses, or whose records cannot
+/// be verified. For a run that has produced, `produced` has the leaders and the high watermarks
+/// before it.
 fn validate_outcome(
     workload: &Workload,
     mut outcome: Outcome,
@@ -225,7 +227,8 @@ fn validate_outcome(
     }
 }
 
-/// Checks that each partition's high watermark has risen by exactly the acknowledged records, and reads a sample of batches back.
+/// Checks that each partition's high watermark has risen by exactly the acknowledged records, and
+/// reads a sample of batches back.
 fn verify_produced(
     workload: &Workload,
     stats: &RunStats,
@@ -256,8 +259,8 @@ fn verify_produced(
             continue;
         };
         if end > before {
-            // Read the last batches. The baseline server keeps no others, and a broker with retention
-            // limits may not either.
+            // Read the last batches. The baseline server keeps no others, and a broker with
+            // retention limits may not either.
             let read_offset = (end - 20 * batch_records).max(*before).max(*start);
             verified.batches_read_back += leaders.read_back(partition, read_offset)?;
         }
@@ -304,7 +307,8 @@ impl<'a> Engine<'a> {
         })
     }
 
-    /// Runs the event loop through the warm-up, the measured time and the drain: lets the load send what is due, and passes it the responses.
+    /// Runs the event loop through the warm-up, the measured time and the drain: lets the load send
+    /// what is due, and passes it the responses.
     fn run(
         mut self,
         mut load: impl Load,
@@ -388,7 +392,8 @@ impl<'a> Engine<'a> {
         result
     }
 
-    /// Writes the queued frames of all connections. Polls for write readiness only on those whose socket is full.
+    /// Writes the queued frames of all connections. Polls for write readiness only on those whose
+    /// socket is full.
     fn flush(&mut self) -> Result<(), BenchError> {
         while let Some(token) = self.context.to_flush.pop() {
             let Some(connection) = self.context.connections.get_mut(token) else {
@@ -452,7 +457,8 @@ impl Phases {
         })
     }
 
-    /// Moves from the warm-up to the measurement and on to the drain, each when its time has come. Returns true once all responses have arrived, and fails if they take too long.
+    /// Moves from the warm-up to the measurement and on to the drain, each when its time has come.
+    /// Returns true once all responses have arrived, and fails if they take too long.
     fn advance(
         &mut self,
         now: u64,
@@ -496,7 +502,8 @@ impl Phases {
         Ok(false)
     }
 
-    /// Computes the rates and latencies of the measured time. Adds a remark if the load generator or the broker was saturated.
+    /// Computes the rates and latencies of the measured time. Adds a remark if the load generator
+    /// or the broker was saturated.
     #[expect(clippy::cast_precision_loss, reason = "15 digits are enough for rates")]
     fn outcome(&self, workload: &Workload, stats: &RunStats) -> Outcome {
         let seconds = clock::ns_to_seconds(self.measured_ns);

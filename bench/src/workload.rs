@@ -71,10 +71,10 @@ pub enum Mode {
         partitions_per_request: u32,
     },
     /// Produces like [`Mode::Produce`] with one partition per request, while `consumers` follow the
-    /// tail of all partitions, each with a connection to every leader. The outcome's `end_to_end_workload` is the time from
-    /// the intended send to the arrival of the batch at each consumer. Every partition has only one
-    /// writer, so there must be at least as many partitions as connections. Fan-out is measured
-    /// with several `consumers`.
+    /// tail of all partitions, each with a connection to every leader. The outcome's
+    /// `end_to_end_workload` is the time from the intended send to the arrival of the batch at each
+    /// consumer. Every partition has only one writer, so there must be at least as many partitions
+    /// as connections. Fan-out is measured with several `consumers`.
     EndToEnd {
         /// When requests are sent, over all connections.
         arrivals: Arrivals,
@@ -82,9 +82,9 @@ pub enum Mode {
         consumers: u32,
     },
     /// Reads the topic over `connections`, each with `window` readers. Reader `r` reads partition
-    /// `r % partitions` of those that its node leads, from its start to its high watermark, one request at a time, and then
-    /// starts again. Every partition that is read must contain records. Whether the reads are hot
-    /// or cold depends on how the caller filled the topic.
+    /// `r % partitions` of those that its node leads, from its start to its high watermark, one
+    /// request at a time, and then starts again. Every partition that is read must contain records.
+    /// Whether the reads are hot or cold depends on how the caller filled the topic.
     Fetch {
         /// Requests in flight per connection.
         window: u32,

@@ -1,4 +1,5 @@
-//! What clients of AMQP 0-9-1, AMQP 1.0 and STOMP send. Whatever is accepted survives its way to a consumer.
+//! What clients of AMQP 0-9-1, AMQP 1.0 and STOMP send. Whatever is accepted survives its way to a
+//! consumer.
 #![no_main]
 
 use bytes::Bytes;

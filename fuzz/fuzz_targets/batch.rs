@@ -65,7 +65,8 @@ fn one(batch: &Batch<'_>) {
     }
 }
 
-/// Builds the batch again; its records must be the same, unless timestamps are near the limits of their type.
+/// Builds the batch again; its records must be the same, unless timestamps are near the limits of
+/// their type.
 fn rebuild(header: &BatchHeader, records: &[Record<'_>]) {
     let mut builder = BatchBuilder::new(Codec::None)
         .base_offset(header.base_offset)

@@ -1,5 +1,5 @@
-//! Each codec by itself. Hostile input stays within the cap and the memory limit, and compressed data
-//! decompresses to the same bytes. Parameters: the codec, and the cap as a power of two.
+//! Each codec by itself. Hostile input stays within the cap and the memory limit, and compressed
+//! data decompresses to the same bytes. Parameters: the codec, and the cap as a power of two.
 #![no_main]
 
 use records::Codec;

@@ -1,5 +1,6 @@
-//! The configuration file in both formats, chosen by the first byte. Values are in their normal form, every
-//! fault has a message, and a file without faults gives a configuration or an error that says why not.
+//! The configuration file in both formats, chosen by the first byte. Values are in their normal
+//! form, every fault has a message, and a file without faults gives a configuration or an error
+//! that says why not.
 #![no_main]
 
 use settings::{BROKER_KEYS, BrokerConfig, Format, Settings, Source};

@@ -1,5 +1,5 @@
-//! The subscriptions and assignments of consumers, read by both decoders: the one in `wire`, and the short one
-//! with which `coordinators` finds the subscribed topics.
+//! The subscriptions and assignments of consumers, read by both decoders: the one in `wire`, and
+//! the short one with which `coordinators` finds the subscribed topics.
 #![no_main]
 
 use bytes::Bytes;

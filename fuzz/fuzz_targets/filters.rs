@@ -1,4 +1,5 @@
-//! The filters of RocketMQ, the selectors of JMS, and the filters of MQTT. Each is tried on the second line of the input.
+//! The filters of RocketMQ, the selectors of JMS, and the filters of MQTT. Each is tried on the
+//! second line of the input.
 #![no_main]
 
 // The parser alone, because its crate would bring the whole broker into the build.

@@ -1,5 +1,5 @@
-//! Records of `__consumer_offsets`, as parts: key, value, key, value. Encoding a decoded value gives the same
-//! value, and a coordinator can load any of them.
+//! Records of `__consumer_offsets`, as parts: key, value, key, value. Encoding a decoded value
+//! gives the same value, and a coordinator can load any of them.
 #![no_main]
 
 use coordinators::schema::{self, GroupMetadata, Key};

@@ -1,6 +1,6 @@
-//! A whole log directory with damaged files: segment, indexes, snapshot, epochs, checkpoints, identity. The log
-//! refuses it, or opens it, reads and writes, and opens it again with the same end. Parameters: a byte of flags,
-//! then the files as parts.
+//! A whole log directory with damaged files: segment, indexes, snapshot, epochs, checkpoints,
+//! identity. The log refuses it, or opens it, reads and writes, and opens it again with the same
+//! end. Parameters: a byte of flags, then the files as parts.
 #![no_main]
 
 use std::path::Path;

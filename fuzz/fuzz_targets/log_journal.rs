@@ -1,5 +1,6 @@
-//! A damaged journal. Parameters: the bodies of entries as parts, which get correct checksums, and a last part of
-//! raw bytes after them. The log directory opens, and opens again with the same content.
+//! A damaged journal. Parameters: the bodies of entries as parts, which get correct checksums, and
+//! a last part of raw bytes after them. The log directory opens, and opens again with the same
+//! content.
 #![no_main]
 
 use std::path::Path;

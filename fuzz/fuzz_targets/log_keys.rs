@@ -1,5 +1,6 @@
-//! A run of the index of keys. Parameter: whether the checksum of the table is mended first. The log accepts a run only
-//! if its entries are those that the checksums cover, and it accepts what it writes.
+//! A run of the index of keys. Parameter: whether the checksum of the table is mended first. The
+//! log accepts a run only if its entries are those that the checksums cover, and it accepts what it
+//! writes.
 #![no_main]
 
 use std::io::IoSlice;

@@ -1,6 +1,7 @@
-//! The small files of a log directory, chosen by the first byte: the leader epochs of a partition, a checkpoint of all
-//! partitions (recovery points, log starts), the metadata of a partition, directory names, the catalogue, and the high
-//! watermarks. Reading, writing and reading again gives the same content.
+//! The small files of a log directory, chosen by the first byte: the leader epochs of a partition,
+//! a checkpoint of all partitions (recovery points, log starts), the metadata of a partition,
+//! directory names, the catalogue, and the high watermarks. Reading, writing and reading again
+//! gives the same content.
 #![no_main]
 
 use log::{HighWatermarks, LeaderEpochCache, names, reread};

@@ -1,5 +1,5 @@
-//! A segment of the metadata log: its header, then frames. Input: the header's fields, then bodies of
-//! frames as parts. The target adds magic, lengths and checksums.
+//! A segment of the metadata log: its header, then frames. Input: the header's fields, then bodies
+//! of frames as parts. The target adds magic, lengths and checksums.
 #![no_main]
 
 use metadata::round_trip;

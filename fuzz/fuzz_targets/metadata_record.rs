@@ -1,5 +1,5 @@
-//! Records of the metadata log, as parts. Each is the same after it was written and read again, and so is the image
-//! that they produce.
+//! Records of the metadata log, as parts. Each is the same after it was written and read again, and
+//! so is the image that they produce.
 #![no_main]
 
 use metadata::{ConfigResource, Image, MetadataRecord, NodeId, TopicId};

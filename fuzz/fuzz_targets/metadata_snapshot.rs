@@ -1,5 +1,5 @@
-//! Snapshots of the metadata, the vote and the incarnation, chosen by the first byte. The target adds the checksum at
-//! the end, so that fuzzing gets past it.
+//! Snapshots of the metadata, the vote and the incarnation, chosen by the first byte. The target
+//! adds the checksum at the end, so that fuzzing gets past it.
 #![no_main]
 
 use metadata::round_trip;

@@ -1,4 +1,5 @@
-//! The header of a load balancer, and the files and hashes of other brokers. Every rule that they produce is valid.
+//! The header of a load balancer, and the files and hashes of other brokers. Every rule that they
+//! produce is valid.
 #![no_main]
 
 pub use access;

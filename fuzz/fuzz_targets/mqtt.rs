@@ -1,4 +1,5 @@
-//! The packets of an MQTT client. Whatever is accepted has valid names, and a message survives encoding.
+//! The packets of an MQTT client. Whatever is accepted has valid names, and a message survives
+//! encoding.
 #![no_main]
 
 use bytes::Bytes;

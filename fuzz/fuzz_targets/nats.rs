@@ -1,4 +1,5 @@
-//! The lines of NATS. A message survives encoding, no header of the broker gets past the check, and the router agrees with plain matching.
+//! The lines of NATS. A message survives encoding, no header of the broker gets past the check, and
+//! the router agrees with plain matching.
 #![no_main]
 
 use subjects::codec::{self, NatsOp, ParseOutcome};

@@ -1,4 +1,5 @@
-//! Every request that has a struct, in the version that its header names. Input: a frame without its length.
+//! Every request that has a struct, in the version that its header names. Input: a frame without
+//! its length.
 #![no_main]
 
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Avro, Protobuf and JSON Schema: texts, comparisons and payloads. What the registry stores stays the same schema.
+//! Avro, Protobuf and JSON Schema: texts, comparisons and payloads. What the registry stores stays
+//! the same schema.
 #![no_main]
 
 use registry::{Format, Import};
@@ -11,7 +12,8 @@ const IMPORT: &str = "other";
 /// What a payload of a few KiB may take as JSON.
 const DECODED_BYTES_MAX: usize = 256 << 20;
 
-/// A byte for the format, then a schema, its reference and another version. The rest is a payload, or JSON to encode.
+/// A byte for the format, then a schema, its reference and another version. The rest is a payload,
+/// or JSON to encode.
 fn check(mut data: &[u8]) {
     let [format] = number(&mut data);
     let format = FORMATS[usize::from(format) % FORMATS.len()];
@@ -30,7 +32,8 @@ fn check(mut data: &[u8]) {
 
     parse(&schema.normalized()).expect("the normalized text parses");
     if let Ok(breaks) = schema.incompatibilities(&stored, &mut WorkBudget::default()) {
-        // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
+        // A field whose alias names its neighbour is the one thing that Avro cannot read from
+        // itself.
         assert!(
             breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"),
             "{breaks:?}"

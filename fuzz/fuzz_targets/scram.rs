@@ -1,4 +1,5 @@
-//! The messages of SCRAM, which a broker reads before any login. No input proves a password that it does not know.
+//! The messages of SCRAM, which a broker reads before any login. No input proves a password that it
+//! does not know.
 #![no_main]
 
 use access::scram::ScramClientFirst;

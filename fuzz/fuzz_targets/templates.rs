@@ -1,4 +1,5 @@
-//! Templates and their values. What passes has no control character, and stays short where its type says so.
+//! Templates and their values. What passes has no control character, and stays short where its type
+//! says so.
 #![no_main]
 
 use templates::Definition;

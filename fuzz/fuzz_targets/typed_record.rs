@@ -1,4 +1,5 @@
-//! Records, dates and escapes as people type them. Removing white space changes no string of a record.
+//! Records, dates and escapes as people type them. Removing white space changes no string of a
+//! record.
 #![no_main]
 
 use forms::record::RecordInput;

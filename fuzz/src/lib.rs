@@ -1,9 +1,9 @@
-//! Shared code of the fuzz targets: the macro that makes one, the limit on memory, and the checks for every
-//! message.
+//! Shared code of the fuzz targets: the macro that makes one, the limit on memory, and the checks
+//! for every message.
 //!
-//! A target has a check for arbitrary bytes, and a list of seeds: valid inputs from which libFuzzer starts.
-//! Our own encoders make the seeds, so a new message in `wire` has them automatically. `corpus/` has further
-//! inputs that fuzzing has found.
+//! A target has a check for arbitrary bytes, and a list of seeds: valid inputs from which libFuzzer
+//! starts. Our own encoders make the seeds, so a new message in `wire` has them automatically.
+//! `corpus/` has further inputs that fuzzing has found.
 //!
 //! The checks for one decoder are in its target. `cargo xtask fuzz` runs the targets.
 
@@ -49,12 +49,12 @@ thread_local! {
     static PEAK: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts the memory of this thread. `realloc` is the default one, which holds both blocks while it copies:
-/// no allocator needs more.
+/// Counts the memory of this thread. `realloc` is the default one, which holds both blocks while it
+/// copies: no allocator needs more.
 struct Counting;
 
-// SAFETY: every call is passed to the system's allocator with the same arguments. The counters are plain
-// numbers in thread-local memory, which needs no allocation.
+// SAFETY: every call is passed to the system's allocator with the same arguments. The counters are
+// plain numbers in thread-local memory, which needs no allocation.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = NOW.try_with(|now| {
@@ -87,8 +87,9 @@ pub fn within<T>(limit: usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Checks that decoding `bytes` takes bounded memory, and that encoding and decoding the message again gives
-/// the same bytes. The first encoding may differ from the input, because unknown tags are dropped.
+/// Checks that decoding `bytes` takes bounded memory, and that encoding and decoding the message
+/// again gives the same bytes. The first encoding may differ from the input, because unknown tags
+/// are dropped.
 pub fn message<M: Message>(bytes: &Bytes, version: i16) {
     let name = M::NAME;
     let len = bytes.len();

@@ -1,4 +1,5 @@
-//! Tracks the broker epoch that each node's metadata has for the other nodes. A client uses that to tell when a request can no longer take effect, because its node has been fenced.
+//! Tracks the broker epoch that each node's metadata has for the other nodes. A client uses that to
+//! tell when a request can no longer take effect, because its node has been fenced.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,9 @@ struct ObservedEpochs {
 
 static EPOCHS_BY_NODE: Mutex<BTreeMap<usize, ObservedEpochs>> = Mutex::new(BTreeMap::new());
 
-/// Records the broker epochs of the nodes `1..=node_count`, from the metadata of the main cluster's running nodes. A stopped node can be left out, because it catches up on metadata before it serves.
+/// Records the broker epochs of the nodes `1..=node_count`, from the metadata of the main cluster's
+/// running nodes. A stopped node can be left out, because it catches up on metadata before it
+/// serves.
 pub(crate) fn observe(hosts: &BTreeMap<usize, Host>, node_count: usize) {
     let hosts = hosts
         .iter()

@@ -12,7 +12,8 @@ use crate::plan::{FaultKind, Site};
 use crate::world::World;
 use crate::{history, random, replicas};
 
-/// The shortest rollback of a disk that the other nodes notice. A node raises its incarnation number once a second, and they have to hear of that.
+/// The shortest rollback of a disk that the other nodes notice. A node raises its incarnation
+/// number once a second, and they have to hear of that.
 const NOTICEABLE_ROLLBACK: Duration = Duration::from_secs(2);
 
 /// Begins and heals the faults of a run.
@@ -26,7 +27,8 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// Draws the longest interval between two faults. If the plan can roll a disk back, it also takes a snapshot of each disk.
+    /// Draws the longest interval between two faults. If the plan can roll a disk back, it also
+    /// takes a snapshot of each disk.
     pub(crate) fn new(world: &mut World) -> FaultInjector {
         let enabled_kinds = world.plan.faults.clone();
         if enabled_kinds.contains(&FaultKind::Restore) {
@@ -46,7 +48,8 @@ impl FaultInjector {
         }
     }
 
-    /// Runs the simulation for the plan's fault phase. Begins random faults on random nodes, and heals each when its time is over.
+    /// Runs the simulation for the plan's fault phase. Begins random faults on random nodes, and
+    /// heals each when its time is over.
     pub(crate) fn run(&mut self, world: &mut World) -> Result<()> {
         let end = world.now() + world.plan.faulty_time;
         let mut next_fault_at = world.now() + random::millis(0..=self.interval_ms_max);
@@ -64,8 +67,9 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Heals all faults except one that the main cluster has to tolerate, so that the caller can check that a majority serves clients.
-    /// Returns the node of that fault, or `None` if all faults are healed.
+    /// Heals all faults except one that the main cluster has to tolerate, so that the caller can
+    /// check that a majority serves clients. Returns the node of that fault, or `None` if all
+    /// faults are healed.
     pub(crate) fn heal_all_but_one(&mut self, world: &mut World) -> Result<Option<usize>> {
         let remaining_fault = self
             .active_faults
@@ -95,7 +99,8 @@ impl FaultInjector {
             .try_for_each(|fault| fault.heal(world))
     }
 
-    /// Injects a fault of `kind` on `node`, or on all nodes if it is a blackout. Skips each node on which the fault is not allowed now.
+    /// Injects a fault of `kind` on `node`, or on all nodes if it is a blackout. Skips each node on
+    /// which the fault is not allowed now.
     fn try_inject(&mut self, world: &mut World, kind: FaultKind, node: usize) -> Result<()> {
         let targets = world
             .hosts
@@ -111,7 +116,8 @@ impl FaultInjector {
             .try_for_each(|node| self.inject(world, kind, node))
     }
 
-    /// Injects a fault on one node, for a random duration. For a rollback of the disk, it runs the simulation until the node is in sync again, so that no other fault begins meanwhile.
+    /// Injects a fault on one node, for a random duration. For a rollback of the disk, it runs the
+    /// simulation until the node is in sync again, so that no other fault begins meanwhile.
     fn inject(&mut self, world: &mut World, kind: FaultKind, node: usize) -> Result<()> {
         // A run destroys data at most once, and has at most one clock jump and one new node.
         if kind.destroys_data() {
@@ -122,7 +128,8 @@ impl FaultInjector {
         }
         self.has_incomplete_node |= kind.destroys_data() || kind == FaultKind::Join;
 
-        // Most faults last about as long as the pauses between them, so the cluster also gets to work.
+        // Most faults last about as long as the pauses between them, so the cluster also gets to
+        // work.
         let duration = random::millis(
             20..=random::pick(&[
                 self.interval_ms_max / 4,
@@ -145,7 +152,8 @@ impl FaultInjector {
             // Only running nodes can tell that a disk was rolled back.
             world.run_for(duration)?;
             if !is_noticeable {
-                // The node would vote without the metadata that it has confirmed. So it starts last, as the runbook says.
+                // The node would vote without the metadata that it has confirmed. So it starts
+                // last, as the runbook says.
                 world.run_until("the others serve alone", |world| {
                     replicas::check_fenced(world, node)
                 })?;
@@ -157,7 +165,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Whether a fault of `kind` may begin on `node` now. A node cannot have the same fault twice, or two faults that end its process.
+    /// Whether a fault of `kind` may begin on `node` now. A node cannot have the same fault twice,
+    /// or two faults that end its process.
     fn is_allowed(&self, world: &World, kind: FaultKind, node: usize) -> bool {
         // The other replicas must have all the data that this fault destroys.
         if kind.destroys_data() {

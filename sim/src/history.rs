@@ -1,4 +1,5 @@
-//! What has happened in a run: its lines, its counters, and the hash that shows whether two runs are the same.
+//! What has happened in a run: its lines, its counters, and the hash that shows whether two runs
+//! are the same.
 //!
 //! Any panic fails the run.
 
@@ -36,14 +37,16 @@ const COUNTED_LOG_LINES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Counters of rare code paths that log nothing, each with parts of the name that a file gets there.
+/// Counters of rare code paths that log nothing, each with parts of the name that a file gets
+/// there.
 const COUNTED_FILE_NAMES: &[(&str, &[&str])] = &[
     ("compactions", &[".log.swap"]),
     ("snapshots", &[METADATA_DIR, ".snapshot"]),
     ("uploads", &["/bucket/", ".batches"]),
 ];
 
-/// Parts of the ERROR lines that report lost data. They fail the run even on a node with a bad disk.
+/// Parts of the ERROR lines that report lost data. They fail the run even on a node with a bad
+/// disk.
 const DATA_LOSS_ERRORS: &[&str] = &[
     "are not delivered",
     "the leader lacks",
@@ -74,7 +77,8 @@ pub(crate) enum Output {
     History,
 }
 
-/// Captures the log of all nodes, and makes any panic fail the run. With `Output::History`, each event is printed too.
+/// Captures the log of all nodes, and makes any panic fail the run. With `Output::History`, each
+/// event is printed too.
 pub(crate) fn init(output: Output) {
     HISTORY.lock().is_printed = output == Output::History;
 
@@ -94,7 +98,9 @@ pub(crate) fn init(output: Output) {
     }));
 }
 
-/// Prints the result of the simulation as the last line, and ends the process. A run that has passed also prints its counters, and the hash that shows whether two runs of a seed were the same.
+/// Prints the result of the simulation as the last line, and ends the process. A run that has
+/// passed also prints its counters, and the hash that shows whether two runs of a seed were the
+/// same.
 pub(crate) fn exit_with(verdict: Result<()>) -> ! {
     let History {
         now,
@@ -169,7 +175,8 @@ pub(crate) fn take_error() -> Option<String> {
     HISTORY.lock().error.take()
 }
 
-/// Counts a compaction, a metadata snapshot or an upload, if `path`, the new name of a file, shows one.
+/// Counts a compaction, a metadata snapshot or an upload, if `path`, the new name of a file, shows
+/// one.
 pub(crate) fn record_rename(path: &Path) {
     let path = path.to_string_lossy();
     tracing::trace!("{path} is in place");
@@ -196,7 +203,8 @@ pub(crate) fn add_to_hash(value: impl Hash) {
 struct LogCapture;
 
 impl<S: Subscriber> Layer<S> for LogCapture {
-    /// Adds a node's log line to the history, counts it if it shows a rare code path, and keeps it if it is an unexpected error.
+    /// Adds a node's log line to the history, counts it if it shows a rare code path, and keeps it
+    /// if it is an unexpected error.
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         let mut line = level.to_string();

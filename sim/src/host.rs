@@ -33,7 +33,8 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Creates a simulated process, with a paused single-threaded runtime, a network of its own and seeded random numbers.
+    /// Creates a simulated process, with a paused single-threaded runtime, a network of its own and
+    /// seeded random numbers.
     pub(crate) fn new(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Process> {
         let runtime = Builder::new_current_thread()
             .enable_time()
@@ -57,7 +58,8 @@ impl Process {
         })
     }
 
-    /// Runs all tasks and timers that are due up to the virtual time `now`. The time since the last tick passes in one jump.
+    /// Runs all tasks and timers that are due up to the virtual time `now`. The time since the last
+    /// tick passes in one jump.
     pub(crate) fn tick(&mut self, now: Duration) {
         let skipped_time = now.saturating_sub(self.now + TIMER_RESOLUTION);
         self.now = now;
@@ -160,8 +162,9 @@ impl Host {
         Ok(self.process.insert(process).net.clone())
     }
 
-    /// Runs the host's broker up to the virtual time `now`. Returns how its process has ended, or `None` if it has not ended in this tick.
-    /// Fails if the broker logs an error or exits with one, and no injected fault explains that.
+    /// Runs the host's broker up to the virtual time `now`. Returns how its process has ended, or
+    /// `None` if it has not ended in this tick. Fails if the broker logs an error or exits with
+    /// one, and no injected fault explains that.
     pub(crate) fn tick(&mut self, now: Duration) -> Result<Option<ProcessEnd>> {
         let Some(process) = self.process.as_mut().filter(|_| !self.is_frozen) else {
             return Ok(None);
@@ -169,7 +172,8 @@ impl Host {
         process.tick(now);
 
         let error = history::take_error();
-        // A planned power cut has stopped the disk in the middle of an operation, which explains all errors but lost data.
+        // A planned power cut has stopped the disk in the middle of an operation, which explains
+        // all errors but lost data.
         if self.disk.stopped() && !error.as_deref().is_some_and(history::is_data_loss) {
             history::log("the power fails");
             self.cut_power();
@@ -194,7 +198,8 @@ impl Host {
         self.broker.stop.notify_one();
     }
 
-    /// Crashes the process, and drops the unsynced writes that `loss` names. The process is leaked, because a killed process runs no destructor.
+    /// Crashes the process, and drops the unsynced writes that `loss` names. The process is leaked,
+    /// because a killed process runs no destructor.
     pub(crate) fn kill(&mut self, loss: CrashLoss) {
         history::add_to_hash(self.disk.change_count());
         self.disk.crash(loss);

@@ -21,8 +21,9 @@ pub(crate) fn restore_sync_speed() {
     IS_SLOW.store(false, Ordering::Relaxed);
 }
 
-/// A file of a journal. Other threads run during its sync, which would block the simulator if they needed a lock of
-/// the syncing thread. A truncation holds such a lock, so runs with faults have no slow syncs.
+/// A file of a journal. Other threads run during its sync, which would block the simulator if they
+/// needed a lock of the syncing thread. A truncation holds such a lock, so runs with faults have no
+/// slow syncs.
 #[derive(Debug)]
 pub(crate) struct JournalFile(pub Arc<dyn File>);
 

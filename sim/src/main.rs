@@ -1,7 +1,8 @@
-//! Runs real brokers, their clients and faults under virtual time. One process runs one seed; `cargo xtask sim` starts them.
+//! Runs real brokers, their clients and faults under virtual time. One process runs one seed;
+//! `cargo xtask sim` starts them.
 //!
-//! A run founds a cluster, breaks things while the workloads run, heals everything, and then checks. `docs/design/simulation.md`
-//! has the design.
+//! A run founds a cluster, breaks things while the workloads run, heals everything, and then
+//! checks. `docs/design/simulation.md` has the design.
 
 mod epochs;
 mod faults;
@@ -39,7 +40,8 @@ fn main() {
     history::exit_with(run());
 }
 
-/// Simulates one seed: forms a cluster, starts the workloads, injects and heals faults, and checks deliveries and replicas.
+/// Simulates one seed: forms a cluster, starts the workloads, injects and heals faults, and checks
+/// deliveries and replicas.
 fn run() -> Result<()> {
     let seed = std::env::var("WALSER_SIM_SEED").context("run this with 'cargo xtask sim'")?;
     random::set_seed(seed.parse()?);
@@ -77,7 +79,8 @@ fn run() -> Result<()> {
     world.network.set_packet_loss(world.plan.loses_one_in);
     faults.run(world)?;
     if let Some(faulty_node) = faults.heal_all_but_one(world)? {
-        // A partition may have to wait for the faulty node, if only that node can have its last records.
+        // A partition may have to wait for the faulty node, if only that node can have its last
+        // records.
         let is_awaited = |world: &World| replicas::is_awaited_after_crash(world, faulty_node);
         clients.wait_for_progress_unless(world, "the majority serves all workloads", is_awaited)?;
         history::increment(if is_awaited(world) {

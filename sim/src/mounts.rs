@@ -27,7 +27,8 @@ pub(crate) struct Mounts {
 }
 
 impl Mounts {
-    /// The disk that stores `path`. Fails for a path on the shared volume while that is down, or while this host has no power.
+    /// The disk that stores `path`. Fails for a path on the shared volume while that is down, or
+    /// while this host has no power.
     fn disk_for(&self, path: &Path) -> io::Result<&SimDisk> {
         if !path.starts_with(SHARED_DIR) {
             return Ok(&self.local);
@@ -40,7 +41,8 @@ impl Mounts {
 }
 
 impl Disk for Mounts {
-    /// Opens a file. A file of the broker's write-ahead journal is wrapped, so that the simulation can slow its syncs.
+    /// Opens a file. A file of the broker's write-ahead journal is wrapped, so that the simulation
+    /// can slow its syncs.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk_for(path)?.open(path, mode)?;
         let is_journal =

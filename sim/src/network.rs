@@ -1,7 +1,8 @@
 //! The links between hosts, with delays, short reads, resets and cuts in one direction.
 //!
-//! Each process has a network of its own, in which this file listens at the addresses of all other hosts. A task then carries the
-//! bytes of each connection to the network of its target. A cut holds bytes back, as TCP does. Host 0 has the clients.
+//! Each process has a network of its own, in which this file listens at the addresses of all other
+//! hosts. A task then carries the bytes of each connection to the network of its target. A cut
+//! holds bytes back, as TCP does. Host 0 has the clients.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -91,7 +92,8 @@ impl Network {
         }
     }
 
-    /// Connects the new process of `host` with all other processes. A tick has to pass after the host's last [`Network::detach`].
+    /// Connects the new process of `host` with all other processes. A tick has to pass after the
+    /// host's last [`Network::detach`].
     pub(crate) fn attach(&mut self, host: usize, net: Arc<SimNet>) -> io::Result<()> {
         self.set_muted(host, false);
         let peers = Vec::from_iter(self.processes.keys().copied());
@@ -130,7 +132,8 @@ impl Network {
         }
     }
 
-    /// Makes each link between two nodes lose one in `one_in` packets, or none. The links of clients lose none.
+    /// Makes each link between two nodes lose one in `one_in` packets, or none. The links of
+    /// clients lose none.
     pub(crate) fn set_packet_loss(&mut self, one_in: Option<usize>) {
         for (_, quality) in self
             .link_states
@@ -148,7 +151,9 @@ impl Network {
             .send_modify(change);
     }
 
-    /// Listens at the target's addresses in the source's private network, and forwards each connection to the target. Nodes reach only the Kafka port, and clients the port of each protocol.
+    /// Listens at the target's addresses in the source's private network, and forwards each
+    /// connection to the target. Nodes reach only the Kafka port, and clients the port of each
+    /// protocol.
     fn open_link(&mut self, link: Link) -> io::Result<()> {
         let route = Route {
             link,
@@ -197,7 +202,8 @@ impl Route {
         }
     }
 
-    /// Connects to the target process once the link is up, and copies bytes in both directions until the connection ends or the link is reset.
+    /// Connects to the target process once the link is up, and copies bytes in both directions
+    /// until the connection ends or the link is reset.
     async fn proxy(mut self, source: Stream, port: u16) {
         _ = self.outbound.wait_for(LinkState::is_open).await;
         let Ok(target) = self.target.connect(address(self.link.to, port)) else {
@@ -236,7 +242,8 @@ impl Route {
     }
 }
 
-/// Copies one direction of a connection, and simulates the state of its link: short reads, delays, lost packets and cuts.
+/// Copies one direction of a connection, and simulates the state of its link: short reads, delays,
+/// lost packets and cuts.
 async fn copy_with_faults(
     link: Link,
     mut quality: watch::Receiver<LinkState>,
@@ -264,7 +271,8 @@ async fn copy_with_faults(
         // A lost packet shows as the delay of its retransmission, and sometimes as a reset.
         if loses_one_in.is_some_and(random::one_in) {
             sleep(random::millis(RETRANSMISSION_MS)).await;
-            // Only the last chunk of a message can be reset. With a chance for each chunk, only one megabyte in 77 would arrive.
+            // Only the last chunk of a message can be reset. With a chance for each chunk, only one
+            // megabyte in 77 would arrive.
             if bytes_read < read_limit && random::one_in(3) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
@@ -291,7 +299,8 @@ async fn copy_with_faults(
     }
 }
 
-/// Copies bytes, and delays each chunk by `latency`. Many chunks are in flight at once, as on a long wire.
+/// Copies bytes, and delays each chunk by `latency`. Many chunks are in flight at once, as on a
+/// long wire.
 async fn copy_with_latency(
     latency: Duration,
     mut source: impl AsyncRead + Unpin,

@@ -1,4 +1,5 @@
-//! What a seed chooses before its run: the nodes, their settings, the workloads and the kinds of fault.
+//! What a seed chooses before its run: the nodes, their settings, the workloads and the kinds of
+//! fault.
 //!
 //! Each seed takes only a few of each, because a rare bug often needs the absence of something.
 
@@ -77,7 +78,8 @@ pub(crate) struct Plan {
     pub has_mirror: bool,
     pub has_tiny_limits: bool,
     pub counts_syncs: bool,
-    /// The step of virtual time. Each message and each turn of a thread takes about one, so a long step widens races.
+    /// The step of virtual time. Each message and each turn of a thread takes about one, so a long
+    /// step widens races.
     pub tick: Duration,
     /// Most runs are short, because a later fault often frees what an earlier one has left stuck.
     pub faulty_time: Duration,
@@ -94,7 +96,8 @@ impl Plan {
     pub(crate) fn has_heavy_packet_loss(&self) -> bool {
         self.loses_one_in == Some(HEAVY_LOSS_ONE_IN)
     }
-    /// Draws the plan of a simulation run from the seed: the cluster's size, workloads, kinds of fault and broker settings.
+    /// Draws the plan of a simulation run from the seed: the cluster's size, workloads, kinds of
+    /// fault and broker settings.
     pub(crate) fn random() -> Plan {
         let has_tiers = random::one_in(4);
         let mut faults = Vec::from_iter(FaultKind::ALL.into_iter().filter(|_| random::one_in(3)));
@@ -145,7 +148,8 @@ impl Plan {
         plan
     }
 
-    /// A plan that tests requests which arrive after their node was fenced: three nodes are isolated in turn, while a client purges an AMQP queue.
+    /// A plan that tests requests which arrive after their node was fenced: three nodes are
+    /// isolated in turn, while a client purges an AMQP queue.
     pub(crate) fn for_late_requests() -> Plan {
         Plan {
             size: 3,
@@ -159,7 +163,8 @@ impl Plan {
         }
     }
 
-    /// A plan that counts the disk syncs for which each acknowledgement waits: all protocols on three nodes without faults. See [`crate::syncs`].
+    /// A plan that counts the disk syncs for which each acknowledgement waits: all protocols on
+    /// three nodes without faults. See [`crate::syncs`].
     pub(crate) fn for_syncs() -> Plan {
         let least_aggressive_settings = SETTING_CHOICES
             .iter()
@@ -179,8 +184,9 @@ impl Plan {
             faulty_time: Duration::ZERO,
             repeats_one_in: None,
             loses_one_in: None,
-            // Retention would wait for the lock of a trim that is syncing, and so block the simulator.
-            // With few partitions, transactions share one, and a verification waits for the sync of another transaction.
+            // Retention would wait for the lock of a trim that is syncing, and so block the
+            // simulator. With few partitions, transactions share one, and a verification waits for
+            // the sync of another transaction.
             settings: least_aggressive_settings
                 .filter(|setting| {
                     !setting.starts_with("log.retention")
@@ -194,7 +200,8 @@ impl Plan {
         (1..=self.size).chain(MIRROR_NODES.filter(|_| self.has_mirror))
     }
 
-    /// The Kafka addresses of a cluster's initial nodes, separated by commas. A random one comes first.
+    /// The Kafka addresses of a cluster's initial nodes, separated by commas. A random one comes
+    /// first.
     pub(crate) fn bootstrap_servers(&self, site: Site) -> String {
         let nodes = self.initial_nodes().filter(|node| Site::of(*node) == site);
         let mut addresses = Vec::from_iter(nodes.map(|node| address(node, KAFKA_PORT).to_string()));
@@ -204,7 +211,8 @@ impl Plan {
         addresses.join(",")
     }
 
-    /// The configuration of one node: its identity and addresses, what the plan's workloads and faults need, and the settings that the seed has drawn.
+    /// The configuration of one node: its identity and addresses, what the plan's workloads and
+    /// faults need, and the settings that the seed has drawn.
     pub(crate) fn broker_config(&self, node: usize) -> Result<BrokerConfig> {
         let protocols = Vec::from_iter(self.workloads.iter().map(|workload| workload.protocol()));
         let mut node_settings = vec![

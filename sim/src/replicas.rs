@@ -11,7 +11,8 @@ use records::Offset;
 use crate::plan::Site;
 use crate::world::World;
 
-/// Checks that each node is ready, and sees all nodes alive and all partitions with three replicas in sync.
+/// Checks that each node is ready, and sees all nodes alive and all partitions with three replicas
+/// in sync.
 pub(crate) fn check_in_sync(world: &World) -> Result<()> {
     for (node, host) in &world.hosts {
         let gateway = host
@@ -70,8 +71,9 @@ pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// Whether a leaderless partition has to wait for `node`, in the metadata of any other node.
-/// That happens when both replicas that had all committed records have crashed. The election then compares their logs, so it needs both back.
+/// Whether a leaderless partition has to wait for `node`, in the metadata of any other node. That
+/// happens when both replicas that had all committed records have crashed. The election then
+/// compares their logs, so it needs both back.
 pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
     let peers = world
         .hosts
@@ -139,7 +141,8 @@ struct ReplicaContents {
 }
 
 impl ReplicaContents {
-    /// Reads a replica's log up to the high watermark, checks each batch's CRC, and hashes each record for the comparison with other replicas.
+    /// Reads a replica's log up to the high watermark, checks each batch's CRC, and hashes each
+    /// record for the comparison with other replicas.
     fn read(node: usize, partition: &std::sync::Arc<Partition>) -> Result<ReplicaContents> {
         let log = partition.log()?;
         let offsets = log.log_start()..partition.high_watermark();
@@ -187,8 +190,9 @@ impl ReplicaContents {
         })
     }
 
-    /// Checks that two replicas of a partition have the same records, high watermark and last stable offset.
-    /// Panics if a record differs. Returns an error for the differences that may go away when a replica catches up.
+    /// Checks that two replicas of a partition have the same records, high watermark and last
+    /// stable offset. Panics if a record differs. Returns an error for the differences that may go
+    /// away when a replica catches up.
     fn check_matches(&self, other: &ReplicaContents) -> Result<()> {
         let nodes = format!("the nodes {} and {}", self.node, other.node);
         for offset in (self.offsets.start.0..self.offsets.end.0)

@@ -1,7 +1,8 @@
 //! Counts the syncs in a row that each kind of acknowledgement waits for.
 //!
-//! In this run, nothing fails, and each sync of a journal takes much longer than everything else. All workloads run at once,
-//! so a request also meets the commits of others. Afterwards, the links between the nodes are slow instead.
+//! In this run, nothing fails, and each sync of a journal takes much longer than everything else.
+//! All workloads run at once, so a request also meets the commits of others. Afterwards, the links
+//! between the nodes are slow instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +20,12 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The journals first have to notice that their disks are slow.
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(20);
-/// How much longer than its syncs an acknowledgement may take. A commit waits for the one before it, and messages take time too.
+/// How much longer than its syncs an acknowledgement may take. A commit waits for the one before
+/// it, and messages take time too.
 const RATIO_MAX: f64 = 1.4;
 
-/// The syncs in a row that each acknowledgement needs. `docs/design/acknowledgements.md` has the reasons.
+/// The syncs in a row that each acknowledgement needs. `docs/design/acknowledgements.md` has the
+/// reasons.
 const EXPECTED_SYNCS: &[(&str, u8)] = &[
     ("Kafka produce", 1),
     ("offset commit", 1),
@@ -55,7 +58,8 @@ pub(crate) async fn record_latency<T, E>(
     Ok(response)
 }
 
-/// Checks for how many disk syncs, and then for how many network round trips, each kind of acknowledgement waits. To count them, it makes each sync and then each link very slow.
+/// Checks for how many disk syncs, and then for how many network round trips, each kind of
+/// acknowledgement waits. To count them, it makes each sync and then each link very slow.
 pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
     journal_file::slow_down_syncs();
     check_latencies(world, "syncs", SYNC_TIME, EXPECTED_SYNCS)?;
@@ -78,7 +82,8 @@ pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
     )
 }
 
-/// Runs the simulation, and checks that the median latency of each named acknowledgement is its expected count of `unit`, each of which takes `unit_time`.
+/// Runs the simulation, and checks that the median latency of each named acknowledgement is its
+/// expected count of `unit`, each of which takes `unit_time`.
 fn check_latencies(
     world: &mut World,
     unit: &str,

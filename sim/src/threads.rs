@@ -1,7 +1,8 @@
 //! Runs the threads of all nodes one at a time, each as a task of its node.
 //!
-//! Polling such a task lets its thread run until that waits, and the poll returns only then. So the order of threads is that of
-//! tasks. A thread begins each turn after a random delay, which stands for the time that its disk takes.
+//! Polling such a task lets its thread run until that waits, and the poll returns only then. So the
+//! order of threads is that of tasks. A thread begins each turn after a random delay, which stands
+//! for the time that its disk takes.
 //!
 //! The threads of a killed node never get another turn.
 
@@ -91,7 +92,8 @@ pub(crate) struct SerialScheduler {
 }
 
 impl Scheduler for SerialScheduler {
-    /// Returns a task that runs `work` on a real thread. The task blocks whenever that thread runs, so threads never run in parallel, and a seed gives the same order.
+    /// Returns a task that runs `work` on a real thread. The task blocks whenever that thread runs,
+    /// so threads never run in parallel, and a seed gives the same order.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async {
             let handoff = Arc::new(Handoff::default());
@@ -121,7 +123,8 @@ impl Scheduler for SerialScheduler {
         self.accepts_late_requests
     }
 
-    /// Draws whether a node sends its next request to another node twice, to test that the request is idempotent.
+    /// Draws whether a node sends its next request to another node twice, to test that the request
+    /// is idempotent.
     fn repeats_request(&self) -> bool {
         let repeats = self.repeats_one_in.is_some_and(crate::random::one_in);
         if repeats {
@@ -134,7 +137,8 @@ impl Scheduler for SerialScheduler {
         CURRENT_HANDOFF.with_borrow(Option::is_some)
     }
 
-    /// Polls `future` on a simulated thread. While it is pending, hands control back to the thread's task.
+    /// Polls `future` on a simulated thread. While it is pending, hands control back to the
+    /// thread's task.
     fn block_on(&self, mut future: Pin<&mut dyn Future<Output = ()>>) {
         let handoff = CURRENT_HANDOFF
             .with_borrow(Clone::clone)

@@ -22,7 +22,8 @@ use self::clients::{Clients, spawn};
 use crate::plan::Workload;
 use crate::world::World;
 
-/// Starts Kafka's basic producers and consumers, and each further workload of the plan, in the clients' process.
+/// Starts Kafka's basic producers and consumers, and each further workload of the plan, in the
+/// clients' process.
 pub(crate) fn start(world: &World) -> &'static Clients {
     let _entered = world.clients.runtime.enter();
     let clients = Clients::new(world);

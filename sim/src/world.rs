@@ -32,7 +32,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Creates a simulation without nodes: the clock, the network, the clients' process, and a volume that all hosts share.
+    /// Creates a simulation without nodes: the clock, the network, the clients' process, and a
+    /// volume that all hosts share.
     pub(crate) fn new(plan: &'static Plan) -> Result<World> {
         let clock = Arc::new(SimClock::default());
         let shared_volume = Arc::new(SharedVolume::default());
@@ -108,7 +109,8 @@ impl World {
         self.network.detach(node);
     }
 
-    /// Advances virtual time by `duration`, tick by tick. Each tick runs all nodes, and then the clients and the network.
+    /// Advances virtual time by `duration`, tick by tick. Each tick runs all nodes, and then the
+    /// clients and the network.
     pub(crate) fn run_for(&mut self, duration: Duration) -> Result<()> {
         let end = self.now() + duration;
         while self.now() < end {
@@ -134,7 +136,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs the simulation until `check` succeeds. Fails with its last error if that takes longer than `GOAL_TIMEOUT` of virtual time. `goal` describes the condition for the log.
+    /// Runs the simulation until `check` succeeds. Fails with its last error if that takes longer
+    /// than `GOAL_TIMEOUT` of virtual time. `goal` describes the condition for the log.
     pub(crate) fn run_until(
         &mut self,
         goal: &str,
@@ -157,7 +160,8 @@ impl World {
         Ok(())
     }
 
-    /// Logs each partition that has no leader or fewer than two in-sync replicas, as each node sees it.
+    /// Logs each partition that has no leader or fewer than two in-sync replicas, as each node sees
+    /// it.
     fn log_unavailable_partitions(&self) {
         for (node, host) in &self.hosts {
             let Some(image) = host.gateway().map(|gateway| gateway.image()) else {

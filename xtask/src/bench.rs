@@ -1,4 +1,5 @@
-//! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`bench/src/report`).
+//! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark
+//! (`bench/src/report`).
 //!
 //! The report measures the binary that is shipped (`--profile dist`). The guard
 //! `--counts` measures the release build, which the other checks use too.
@@ -19,7 +20,8 @@ const SCRIPTS: [(&str, &str); 6] = [
     ("--nats", "bench/scripts/nats_speed.py"),
 ];
 
-/// Runs `cargo xtask bench`: builds the benchmark and the broker that it measures, and passes `arguments` to the report program. A first flag from `SCRIPTS` runs that script instead.
+/// Runs `cargo xtask bench`: builds the benchmark and the broker that it measures, and passes
+/// `arguments` to the report program. A first flag from `SCRIPTS` runs that script instead.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     if let [first, rest @ ..] = arguments
         && let Some((_, script)) = SCRIPTS.iter().find(|(flag, _)| flag == first)
@@ -46,7 +48,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     };
     let mut build = Command::new("cargo");
     build.args(["build", "--quiet", "--profile", profile]);
-    // Cargo chooses the libraries' features from all named packages. With the broker among them, it reuses the broker's build.
+    // Cargo chooses the libraries' features from all named packages. With the broker among them, it
+    // reuses the broker's build.
     build.args(["--package", "walser-bench", "--package", "walser"]);
     if starts_no_broker || has_broker_binary {
         build.args(["--bin", "walser-bench", "--bin", "walser-bench-report"]);

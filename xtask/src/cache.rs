@@ -1,10 +1,11 @@
-//! The cache of what only checks need, outside the checkout: here the builds of the fuzz targets and of
-//! `compat/peers/differential`. `compat/harness/cache.py` keeps the installed clients in the same place.
+//! The cache of what only checks need, outside the checkout: here the builds of the fuzz targets
+//! and of `compat/peers/differential`. `compat/harness/cache.py` keeps the installed clients in the
+//! same place.
 //!
-//! All checkouts share one target directory for each of these builds, so the libraries are compiled once
-//! on a machine. Cargo sees a change by a file's path and time, which is not enough here: another
-//! checkout, or an older file, would pass for what was built. So the sources are copied into the cache,
-//! and a file is written only where its content differs.
+//! All checkouts share one target directory for each of these builds, so the libraries are compiled
+//! once on a machine. Cargo sees a change by a file's path and time, which is not enough here:
+//! another checkout, or an older file, would pass for what was built. So the sources are copied
+//! into the cache, and a file is written only where its content differs.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,10 +15,12 @@ use anyhow::{Context, Result, bail};
 
 use crate::paths;
 
-/// Set to a directory, it is the cache. Not `WALSER_...`: the broker reads those variables as settings.
+/// Set to a directory, it is the cache. Not `WALSER_...`: the broker reads those variables as
+/// settings.
 const CACHE_VARIABLE: &str = "XTASK_CACHE";
 
-/// What these builds need of the checkout: their own sources, and a workspace for the crates they use.
+/// What these builds need of the checkout: their own sources, and a workspace for the crates they
+/// use.
 const SOURCES: [&str; 7] = [
     "Cargo.toml",
     "Cargo.lock",
@@ -36,7 +39,8 @@ const IGNORED_NAMES: [&str; 5] = [
     "corpus",
 ];
 
-/// The directory in which the checks cache their builds, by the same rules as `compat/harness/cache.py`.
+/// The directory in which the checks cache their builds, by the same rules as
+/// `compat/harness/cache.py`.
 fn cache_dir() -> Result<PathBuf> {
     let path_from_env = |name| {
         std::env::var_os(name)
@@ -62,7 +66,8 @@ pub(crate) struct CachedBuild {
 }
 
 impl CachedBuild {
-    /// Locks the build directory `name`, which all checkouts of this machine share, and copies this checkout's sources into it.
+    /// Locks the build directory `name`, which all checkouts of this machine share, and copies this
+    /// checkout's sources into it.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
     pub(crate) fn open(name: &str) -> Result<CachedBuild> {
         let directory = cache_dir()?.join("builds").join(name);
@@ -87,8 +92,8 @@ impl CachedBuild {
         })
     }
 
-    /// Runs cargo in one of the directories of the sources, with this build's target directory; returns
-    /// whether it succeeded.
+    /// Runs cargo in one of the directories of the sources, with this build's target directory;
+    /// returns whether it succeeded.
     pub(crate) fn run_cargo(&self, directory: &str, cargo: &mut Command) -> Result<bool> {
         cargo
             .env("CARGO_TARGET_DIR", &self.target)
@@ -101,7 +106,8 @@ impl CachedBuild {
     }
 }
 
-/// Makes `to` a copy of the file or directory `from`. An unchanged file keeps its modification time, so that cargo does not rebuild it.
+/// Makes `to` a copy of the file or directory `from`. An unchanged file keeps its modification
+/// time, so that cargo does not rebuild it.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn sync_tree(from: &Path, to: &Path) -> Result<()> {
     let context = || format!("cannot copy {} to {}", from.display(), to.display());

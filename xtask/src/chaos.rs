@@ -1,6 +1,8 @@
-//! `cargo xtask chaos`: a cluster of real processes under faults, and the check of everything its clients saw.
+//! `cargo xtask chaos`: a cluster of real processes under faults, and the check of everything its
+//! clients saw.
 //!
-//! The programs are in `compat/faults/chaos`. They write their figures as JSON to `target/reliability`.
+//! The programs are in `compat/faults/chaos`. They write their figures as JSON to
+//! `target/reliability`.
 
 use std::process::ExitCode;
 

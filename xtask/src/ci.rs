@@ -1,12 +1,14 @@
 //! `cargo xtask ci`: what every change must pass.
 //!
-//! It has the lints, the tests, a real client for each protocol, and kills. `cargo xtask full` has everything else.
-//! A step with real clients names files below `compat`, and runs their tests that have the marker `ci`.
-//! `.ci/run` has run README's test command before, so it passes `--after-tests`.
+//! It has the lints, the tests, a real client for each protocol, and kills. `cargo xtask full` has
+//! everything else. A step with real clients names files below `compat`, and runs their tests that
+//! have the marker `ci`. `.ci/run` has run README's test command before, so it passes
+//! `--after-tests`.
 //!
-//! The checks start the unoptimized broker that the tests have built. Checks with real clients mostly wait, and others
-//! only compute. So three processes run side by side: two that wait, and one that computes with the lowest priority.
-//! Only the first may use fixed ports; the others take those of `compat/harness/ports.py`, or a network of their own.
+//! The checks start the unoptimized broker that the tests have built. Checks with real clients
+//! mostly wait, and others only compute. So three processes run side by side: two that wait, and
+//! one that computes with the lowest priority. Only the first may use fixed ports; the others take
+//! those of `compat/harness/ports.py`, or a network of their own.
 
 use std::process::{Command, ExitCode};
 
@@ -216,8 +218,8 @@ const ISOLATED_STEPS: [&Step; 11] = [
 ];
 const CPU_BOUND_STEPS: [&Step; 4] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE, &SIMULATION];
 
-/// Runs `cargo xtask ci`: first the checks that fail soonest, and then three groups of checks in parallel.
-/// Each group is a child process that runs this command again with the group's flag.
+/// Runs `cargo xtask ci`: first the checks that fail soonest, and then three groups of checks in
+/// parallel. Each group is a child process that runs this command again with the group's flag.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first_steps = FIRST_STEPS.to_vec();
     for argument in arguments {
@@ -285,7 +287,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if the disk is nearly full. Brokers would then reject records, and every client of a check would wait for its timeout.
+/// Fails if the disk is nearly full. Brokers would then reject records, and every client of a check
+/// would wait for its timeout.
 fn ensure_free_space() -> Result<()> {
     let output = Command::new("df")
         .arg("-Pk")

@@ -1,6 +1,7 @@
 //! The jobs of `cargo xtask ci` that run in parallel, each in a process of its own.
 //!
-//! Their lines mix while they run. So the end of the output repeats the last lines of each job that has failed.
+//! Their lines mix while they run. So the end of the output repeats the last lines of each job that
+//! has failed.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -12,7 +13,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 const REPEATED_LINES: usize = 80;
-/// How long to wait for the last lines. A process that a check has left behind can keep the pipe open.
+/// How long to wait for the last lines. A process that a check has left behind can keep the pipe
+/// open.
 const PIPE_WAIT: Duration = Duration::from_secs(2);
 
 /// A running group of CI checks.
@@ -23,7 +25,8 @@ pub(crate) struct CiJob {
 }
 
 impl CiJob {
-    /// Starts `cargo xtask ci FLAG` as a child process, whose checks use the binary `broker`. A thread prints its output, and keeps it for the summary of failures.
+    /// Starts `cargo xtask ci FLAG` as a child process, whose checks use the binary `broker`. A
+    /// thread prints its output, and keeps it for the summary of failures.
     pub(crate) fn start(flag: &'static str, niceness: &str, broker: &Path) -> Result<CiJob> {
         let (reader, writer) = std::io::pipe()?;
         let process = Command::new("nice")
@@ -51,7 +54,8 @@ impl CiJob {
         })
     }
 
-    /// Waits for all jobs, and prints the last lines of each failed one again, because their output was mixed. An error names the failed jobs.
+    /// Waits for all jobs, and prints the last lines of each failed one again, because their output
+    /// was mixed. An error names the failed jobs.
     pub(crate) fn wait_for_all(jobs: Vec<CiJob>) -> Result<()> {
         let mut failed = Vec::new();
         for CiJob {

@@ -1,4 +1,5 @@
-//! `cargo xtask console`: checks the console's sources, and runs its tests in Chromium against the release binary.
+//! `cargo xtask console`: checks the console's sources, and runs its tests in Chromium against the
+//! release binary.
 //!
 //! The checks prove that the committed files, which the broker embeds, are what the sources give.
 

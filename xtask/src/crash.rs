@@ -1,8 +1,9 @@
 //! `cargo xtask crash`: six ways to check that crashes and disk faults lose no acknowledged record.
 //!
-//! Owns the list of ways. The simulated trials are tests in `crates/base/log` and `crates/cluster/metadata`; the other
-//! ways are programs in `compat/faults/crash` that run the release binary. Each writes its figures as JSON to
-//! `target/reliability`, from which `cargo xtask reliability` makes its page.
+//! Owns the list of ways. The simulated trials are tests in `crates/base/log` and
+//! `crates/cluster/metadata`; the other ways are programs in `compat/faults/crash` that run the
+//! release binary. Each writes its figures as JSON to `target/reliability`, from which
+//! `cargo xtask reliability` makes its page.
 
 mod trials;
 
@@ -22,7 +23,8 @@ const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
   power     power cut: the disk under the log directory is cloned while the broker writes (root, Linux)
 ";
 
-/// Runs `cargo xtask crash`. The first argument chooses the kind of crash test, and the default is `kills`.
+/// Runs `cargo xtask crash`. The first argument chooses the kind of crash test, and the default is
+/// `kills`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let (test_kind, rest) = match arguments.split_first() {
         Some((test_kind, rest)) if !test_kind.starts_with('-') => (test_kind.as_str(), rest),

@@ -1,4 +1,5 @@
-//! `cargo xtask differential`: the tests of `compat/peers/differential`, which hold our codec against others.
+//! `cargo xtask differential`: the tests of `compat/peers/differential`, which hold our codec
+//! against others.
 
 use std::process::{Command, ExitCode};
 
@@ -6,7 +7,8 @@ use anyhow::{Result, ensure};
 
 use crate::cache::CachedBuild;
 
-/// Runs the tests that compare our Kafka codec with other implementations. The arguments are those of `cargo test`.
+/// Runs the tests that compare our Kafka codec with other implementations. The arguments are those
+/// of `cargo test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let build = CachedBuild::open("differential")?;
     ensure!(
@@ -24,7 +26,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     })
 }
 
-/// Whether `cargo test` with these arguments selects any test. A filter that matches none would succeed silently.
+/// Whether `cargo test` with these arguments selects any test. A filter that matches none would
+/// succeed silently.
 fn selects_a_test(build: &CachedBuild, arguments: &[String]) -> Result<bool> {
     let (listing, writer) = std::io::pipe()?;
     let mut list = Command::new("cargo");

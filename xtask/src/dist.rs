@@ -1,11 +1,14 @@
-//! `cargo xtask dist`: builds the static binary and the root directory of the image, and checks them.
+//! `cargo xtask dist`: builds the static binary and the root directory of the image, and checks
+//! them.
 //!
-//! Writes `target/dist-static/walser` and `target/dist-static/rootfs/`, which `packaging/Dockerfile`
-//! copies. `--check` shows that the binary needs no other files. It runs as an unprivileged user in a
-//! directory with nothing but the binary and a hosts file. There it serves under a host name, and its own
-//! client finds it by that name. Then the check builds the image and verifies the systemd unit.
+//! Writes `target/dist-static/walser` and `target/dist-static/rootfs/`, which
+//! `packaging/Dockerfile` copies. `--check` shows that the binary needs no other files. It runs as
+//! an unprivileged user in a directory with nothing but the binary and a hosts file. There it
+//! serves under a host name, and its own client finds it by that name. Then the check builds the
+//! image and verifies the systemd unit.
 //!
-//! Does not publish anything. The binary has glibc inside, not musl; docs/design/building.md says why.
+//! Does not publish anything. The binary has glibc inside, not musl; docs/design/building.md says
+//! why.
 
 mod architecture;
 
@@ -33,7 +36,8 @@ Builds the static binary (with profile dist by default) into target/dist-static.
 const HOST: &str = "broker.example";
 const START_SECONDS_MAX: u64 = 30;
 
-/// Runs `cargo xtask dist`: builds the static binary. With `--check`, also tests it in an empty root directory, and checks the container image and the systemd unit.
+/// Runs `cargo xtask dist`: builds the static binary. With `--check`, also tests it in an empty
+/// root directory, and checks the container image and the systemd unit.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut check = false;
     let mut profile = "dist".to_owned();
@@ -70,7 +74,8 @@ pub(crate) struct StaticBuild {
 }
 
 impl StaticBuild {
-    /// Builds a stripped, statically linked broker in `target/dist-static`, and the root directory of its container image.
+    /// Builds a stripped, statically linked broker in `target/dist-static`, and the root directory
+    /// of its container image.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
     pub(crate) fn build(
         root: &Path,
@@ -153,7 +158,8 @@ impl StaticBuild {
             .to_owned())
     }
 
-    /// Checks that the static binary needs no other files. Starts a broker in an empty chroot as the image's user, and produces and consumes a record through a host name.
+    /// Checks that the static binary needs no other files. Starts a broker in an empty chroot as
+    /// the image's user, and produces and consumes a record through a host name.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
     fn check_in_chroot(&self) -> Result<()> {
         let user = self.dockerfile_value("USER")?;
@@ -240,7 +246,8 @@ impl StaticBuild {
         command
     }
 
-    /// Builds the container image `walser` with buildah, runs `work`, and deletes the image even if that fails.
+    /// Builds the container image `walser` with buildah, runs `work`, and deletes the image even if
+    /// that fails.
     fn with_image(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let ignore = self.directory.join("ignore");
         write_file(&ignore, "*\n!rootfs\n")?;
@@ -263,7 +270,8 @@ impl StaticBuild {
         })
     }
 
-    /// Checks that the built container image has the Dockerfile's user and volume, that this user owns the volume, and that the binary runs.
+    /// Checks that the built container image has the Dockerfile's user and volume, that this user
+    /// owns the volume, and that the binary runs.
     fn check_image(&self) -> Result<()> {
         let buildah = |arguments: &[&str]| self.buildah(arguments);
         let inspection = capture_stdout(&mut buildah(&["inspect", "--type", "image", "walser"]))?;
@@ -305,7 +313,8 @@ impl StaticBuild {
     }
 }
 
-/// Verifies the systemd unit. systemd checks that the program exists, so a copy of the unit names another one.
+/// Verifies the systemd unit. systemd checks that the program exists, so a copy of the unit names
+/// another one.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn verify_systemd_unit(root: &Path) -> Result<()> {
     let unit = std::fs::read_to_string(root.join("packaging/walser.service"))?;

@@ -1,4 +1,5 @@
-//! `cargo xtask full`: runs checks in their full size, and records each run. All of them together take hours.
+//! `cargo xtask full`: runs checks in their full size, and records each run. All of them together
+//! take hours.
 //!
 //! A failed check does not stop the others; the last lines say what failed.
 
@@ -67,8 +68,9 @@ impl Options {
     }
 }
 
-/// Runs `cargo xtask full`: the named checks or all, each in its full size.
-/// With `--stale`, only those that have not passed on this code. With `--minutes`, it postpones a check whose expected duration no longer fits.
+/// Runs `cargo xtask full`: the named checks or all, each in its full size. With `--stale`, only
+/// those that have not passed on this code. With `--minutes`, it postpones a check whose expected
+/// duration no longer fits.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let options = Options::parse(arguments)?;
     if options.shows_help {
@@ -134,8 +136,9 @@ pub(crate) fn passed_commit(root: &Path, name: &str) -> Result<String> {
     record::passed_commit(&record::read(root)?, name)
 }
 
-/// Runs a check, and records its result, commit and duration in `docs/checks.md`. A check that could not begin keeps its earlier record.
-/// The duration leaves out the build of the broker, which only the first check pays for.
+/// Runs a check, and records its result, commit and duration in `docs/checks.md`. A check that
+/// could not begin keeps its earlier record. The duration leaves out the build of the broker, which
+/// only the first check pays for.
 fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {
     let commit = checkout::current_commit(root)?;
     // A `+` marks code that differs from the commit.

@@ -1,12 +1,12 @@
 //! `cargo xtask fuzz`: builds the fuzz targets of `fuzz/` and runs them.
 //!
-//! The targets also work with cargo-fuzz and its sanitizers, which need a nightly toolchain. This subcommand
-//! needs only the stable toolchain and a C++ compiler. It sets the coverage flags of cargo-fuzz, but no
-//! sanitizer, because none of our code is `unsafe`.
+//! The targets also work with cargo-fuzz and its sanitizers, which need a nightly toolchain. This
+//! subcommand needs only the stable toolchain and a C++ compiler. It sets the coverage flags of
+//! cargo-fuzz, but no sanitizer, because none of our code is `unsafe`.
 //!
-//! A run first has to find a planted bug. Then each target replays its seeds and its committed corpus,
-//! and fuzzes on from them. A finding is saved in `fuzz/artifacts/` and printed with the command that
-//! reproduces it. Only `--keep` writes to the corpus.
+//! A run first has to find a planted bug. Then each target replays its seeds and its committed
+//! corpus, and fuzzes on from them. A finding is saved in `fuzz/artifacts/` and printed with the
+//! command that reproduces it. Only `--keep` writes to the corpus.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -28,8 +28,8 @@ Fuzzes the targets given, or all, each for N seconds (5 if not said), two at a t
   --input FILE  runs one target on one input, to reproduce a finding
 ";
 
-/// The flags of cargo-fuzz without the sanitizer: counters for edges, and the operands of comparisons,
-/// which let libFuzzer find magic numbers.
+/// The flags of cargo-fuzz without the sanitizer: counters for edges, and the operands of
+/// comparisons, which let libFuzzer find magic numbers.
 const COVERAGE_FLAGS: [&str; 7] = [
     "--cfg=fuzzing",
     "-Cpasses=sancov-module",
@@ -40,7 +40,8 @@ const COVERAGE_FLAGS: [&str; 7] = [
     "-Cllvm-args=-simplifycfg-branch-fold-threshold=0",
 ];
 
-/// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
+/// The targets for what a peer sends. They need no disk, so they build without the larger half of
+/// the crates.
 const NETWORK_TARGETS: [&str; 18] = [
     "amqp",
     "batch",
@@ -67,8 +68,8 @@ const CANARY: &str = "canary";
 const CANARY_SECONDS: u64 = 60;
 const DEFAULT_SECONDS: u64 = 5;
 
-/// libFuzzer's options for all targets. The length is enough for errors in length fields. A slow input is
-/// a finding, and so is one that takes too much memory.
+/// libFuzzer's options for all targets. The length is enough for errors in length fields. A slow
+/// input is a finding, and so is one that takes too much memory.
 const LIBFUZZER_OPTIONS: [&str; 4] = [
     "-max_len=4096",
     "-timeout=10",
@@ -136,8 +137,8 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     fuzz_targets(&options)
 }
 
-/// Builds the targets, and fuzzes up to four at a time. First checks that fuzzing finds the deliberate bug of the canary target.
-/// With `--input`, only runs one target on that file.
+/// Builds the targets, and fuzzes up to four at a time. First checks that fuzzing finds the
+/// deliberate bug of the canary target. With `--input`, only runs one target on that file.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn fuzz_targets(options: &Options) -> Result<ExitCode> {
     let fuzzer = Fuzzer::build(&options.targets)?;
@@ -227,7 +228,8 @@ struct Fuzzer {
 }
 
 impl Fuzzer {
-    /// Builds the fuzz targets and the canary with coverage instrumentation in the shared cache, and links the binaries into this checkout.
+    /// Builds the fuzz targets and the canary with coverage instrumentation in the shared cache,
+    /// and links the binaries into this checkout.
     fn build(targets: &[String]) -> Result<Fuzzer> {
         let root = paths::repo_root()?;
         let host = host_triple()?;
@@ -296,7 +298,8 @@ impl Fuzzer {
         Ok(directory)
     }
 
-    /// Fuzzes the canary target, which has a deliberate bug. Fails unless that is found, because the setup would not find other bugs either.
+    /// Fuzzes the canary target, which has a deliberate bug. Fails unless that is found, because
+    /// the setup would not find other bugs either.
     fn check_canary(&self) -> Result<()> {
         let artifacts = self.create_scratch_dir(CANARY)?;
         let result = self
@@ -314,7 +317,8 @@ impl Fuzzer {
         Ok(())
     }
 
-    /// Lets a target write its seed inputs, and fuzzes it from those and its corpus. Returns a summary line, or an error with the command that reproduces a finding.
+    /// Lets a target write its seed inputs, and fuzzes it from those and its corpus. Returns a
+    /// summary line, or an error with the command that reproduces a finding.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
     fn fuzz_target(&self, target: &str, options: &Options) -> Result<String> {
         let seeds = self.create_scratch_dir(&format!("seeds/{target}"))?;
@@ -335,7 +339,8 @@ impl Fuzzer {
         std::fs::create_dir_all(&corpus)?;
         std::fs::create_dir_all(&artifacts)?;
 
-        // libFuzzer writes new inputs into the first directory. It replays all three before it tries new ones.
+        // libFuzzer writes new inputs into the first directory. It replays all three before it
+        // tries new ones.
         let result = self
             .command(target)
             .arg(format!("-max_total_time={}", options.seconds))
@@ -382,8 +387,9 @@ impl Fuzzer {
         ))
     }
 
-    /// Adds inputs from `new_inputs` to the committed corpus if they cover code that the corpus and the seeds do not. Returns how many it has added.
-    /// The corpus is limited, so it takes an even sample of all lengths.
+    /// Adds inputs from `new_inputs` to the committed corpus if they cover code that the corpus and
+    /// the seeds do not. Returns how many it has added. The corpus is limited, so it takes an even
+    /// sample of all lengths.
     fn extend_corpus(
         &self,
         target: &str,

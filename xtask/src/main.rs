@@ -1,6 +1,7 @@
 //! Automation behind `cargo xtask`: finds the subcommand and hands it its arguments.
 //!
-//! Each subcommand has a module and an entry in [`SUBCOMMANDS`]. Does not parse the arguments of a subcommand.
+//! Each subcommand has a module and an entry in [`SUBCOMMANDS`]. Does not parse the arguments of a
+//! subcommand.
 
 mod bench;
 mod cache;
@@ -157,8 +158,9 @@ fn usage() -> String {
     text
 }
 
-/// Executes this program again without the `CARGO_PKG_` and `CARGO_MANIFEST_` variables that `cargo run` sets. Returns `Ok` if there are none.
-/// The `ring` crate's build script watches them, so each switch between `cargo build` and `cargo xtask` would rebuild most of the broker.
+/// Executes this program again without the `CARGO_PKG_` and `CARGO_MANIFEST_` variables that
+/// `cargo run` sets. Returns `Ok` if there are none. The `ring` crate's build script watches them,
+/// so each switch between `cargo build` and `cargo xtask` would rebuild most of the broker.
 fn reexec_without_cargo_env() -> std::io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     for (name, _) in std::env::vars_os() {

@@ -1,6 +1,7 @@
 //! `cargo xtask pytest`: the checks under `compat/`, with the pinned pytest.
 //!
-//! The steps of `ci` and `full` select their tests here. Does not know what a test runs: its markers say whether CI wants it.
+//! The steps of `ci` and `full` select their tests here. Does not know what a test runs: its
+//! markers say whether CI wants it.
 
 use std::process::ExitCode;
 
@@ -18,7 +19,8 @@ const WITHOUT_BUILD: [&str; 5] = [
     "--fixtures",
 ];
 
-/// Runs the subcommand; the arguments are pytest's own. Without a path, it looks at all of `compat`.
+/// Runs the subcommand; the arguments are pytest's own. Without a path, it looks at all of
+/// `compat`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut arguments = arguments.to_vec();
     if !arguments

@@ -11,7 +11,8 @@ use anyhow::{Context, anyhow};
 use crate::paths;
 use crate::steps::NotBegun;
 
-/// Names the broker that the checks start, instead of the release binary. `compat/harness/install.py` reads it too.
+/// Names the broker that the checks start, instead of the release binary.
+/// `compat/harness/install.py` reads it too.
 pub(crate) const BINARY_VARIABLE: &str = "XTASK_BINARY";
 
 static BUILD_SECONDS: AtomicU64 = AtomicU64::new(0);
@@ -40,7 +41,8 @@ pub(crate) fn build_broker() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the Python script `program`. First builds the broker, unless the arguments have `--help` or one of `flags_without_build`.
+/// Runs the Python script `program`. First builds the broker, unless the arguments have `--help` or
+/// one of `flags_without_build`.
 pub(crate) fn build_and_run(
     program: &str,
     arguments: &[String],

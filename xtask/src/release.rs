@@ -1,6 +1,7 @@
 //! `cargo xtask release`: makes the files of a release from one commit, with their checksums.
 //!
-//! Writes them into `target/release-files`, and publishes nothing. `compat/packages/release/run.py` installs and tries each.
+//! Writes them into `target/release-files`, and publishes nothing. `compat/packages/release/run.py`
+//! installs and tries each.
 
 mod files;
 mod notices;
@@ -26,7 +27,8 @@ Makes an archive, a Debian package, a container image and a Python wheel in targ
   --dirty    allows changes that are not committed
 ";
 
-/// Runs `cargo xtask release`: builds the archive, Debian package, container image and wheel of each architecture, and their checksums. With `--check`, also installs and tries them.
+/// Runs `cargo xtask release`: builds the archive, Debian package, container image and wheel of
+/// each architecture, and their checksums. With `--check`, also installs and tries them.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut runs_checks = false;
     let mut may_be_dirty = false;

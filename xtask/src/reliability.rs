@@ -1,7 +1,8 @@
-//! `cargo xtask reliability`: writes `docs/reliability.md` from the figures that the checks with crashes and faults have left.
+//! `cargo xtask reliability`: writes `docs/reliability.md` from the figures that the checks with
+//! crashes and faults have left.
 //!
-//! All figures on the page come from a run. `docs/reliability.json` has the raw ones, and a missing figure
-//! is an error.
+//! All figures on the page come from a run. `docs/reliability.json` has the raw ones, and a missing
+//! figure is an error.
 
 pub(crate) mod page;
 
@@ -59,7 +60,8 @@ const REPORTS: [&str; 16] = [
     "chaos-growth",
 ];
 
-/// Runs `cargo xtask reliability`: writes `docs/reliability.md` and its raw JSON from the results of the last fault tests. With `--render`, only renders the page from that JSON.
+/// Runs `cargo xtask reliability`: writes `docs/reliability.md` and its raw JSON from the results
+/// of the last fault tests. With `--render`, only renders the page from that JSON.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let root = paths::repo_root()?;
     let page_path = root.join("docs/reliability.md");
@@ -81,7 +83,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Merges the JSON reports of all fault tests, and adds the date, the tested commits and the machine.
+/// Merges the JSON reports of all fault tests, and adds the date, the tested commits and the
+/// machine.
 fn collect_results(root: &Path) -> Result<Value> {
     let mut commits = Map::new();
     for name in CHECKS {

@@ -70,8 +70,9 @@ struct Options {
     flags: Vec<&'static str>,
 }
 
-/// Runs `cargo xtask sim`: one seed with its history, a series of seeds, or by default the checks of CI.
-/// Those count the syncs of each acknowledgement, run each fixed seed twice, and require that these seeds reach each rare code path.
+/// Runs `cargo xtask sim`: one seed with its history, a series of seeds, or by default the checks
+/// of CI. Those count the syncs of each acknowledgement, run each fixed seed twice, and require
+/// that these seeds reach each rare code path.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut options = Options::default();
@@ -184,7 +185,8 @@ struct Simulator {
 }
 
 impl Simulator {
-    /// Builds the simulator, and the preloaded library that makes the operating system's random numbers follow the seed.
+    /// Builds the simulator, and the preloaded library that makes the operating system's random
+    /// numbers follow the seed.
     fn build(profile: Profile) -> Result<Simulator> {
         let root = paths::repo_root()?;
         let (cargo_profile, profile_dir) = match profile {
@@ -234,7 +236,8 @@ impl Simulator {
     }
 
     /// Checks that the simulation can catch requests which arrive after their node was fenced.
-    /// Searches for a seed that loses a message when the nodes accept such requests. That seed has to pass when they reject them.
+    /// Searches for a seed that loses a message when the nodes accept such requests. That seed has
+    /// to pass when they reject them.
     fn check_late_request_detection(&self) -> Result<()> {
         for seed in 1..=LATE_REQUEST_SEEDS_MAX {
             let output = self
@@ -272,7 +275,8 @@ impl Simulator {
         Ok(verdict)
     }
 
-    /// Runs the seeds on all cores. Prints the command that reproduces each failure, and the sums of the counters.
+    /// Runs the seeds on all cores. Prints the command that reproduces each failure, and the sums
+    /// of the counters.
     fn run_all(
         &self,
         mut seeds: impl Iterator<Item = u64>,
@@ -335,7 +339,8 @@ impl SeedSummary {
         self.passed > 0 && self.failed == 0
     }
 
-    /// Counts the last line of a simulator run. If the seed has passed, adds its `name=count` counters and returns true.
+    /// Counts the last line of a simulator run. If the seed has passed, adds its `name=count`
+    /// counters and returns true.
     fn add(&mut self, verdict: &str) -> Result<bool> {
         if !verdict.starts_with("passed") {
             self.failed += 1;

@@ -1,4 +1,5 @@
-//! `cargo xtask site`: builds `docs` as a site with a search, and checks its links (`compat/packages/site/run.py`).
+//! `cargo xtask site`: builds `docs` as a site with a search, and checks its links
+//! (`compat/packages/site/run.py`).
 
 use std::process::{Command, ExitCode};
 

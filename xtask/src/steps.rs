@@ -63,7 +63,8 @@ pub(crate) fn run(steps: &[&Step]) -> Result<()> {
     summarize(&outcomes, steps.len())
 }
 
-/// Installs the programs that a check needs, runs it, and prints whether it has passed and how long it took.
+/// Installs the programs that a check needs, runs it, and prints whether it has passed and how long
+/// it took.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn run_one(step: &Step) -> Outcome {
     println!("== {}: {}", step.name, step.description);
@@ -107,12 +108,13 @@ pub(crate) fn summarize(outcomes: &[Outcome], planned: usize) -> Result<()> {
     Ok(())
 }
 
-/// CPU time of all programs that this one has started and that have ended. It tells a check that has
-/// much to do from a machine that is busy with something else. Only Linux says it.
+/// CPU time of all programs that this one has started and that have ended. It tells a check that
+/// has much to do from a machine that is busy with something else. Only Linux says it.
 fn children_cpu_seconds() -> Option<u64> {
     const TICKS_PER_SECOND: u64 = 100;
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // After the program's name, which may hold anything: fields 16 and 17 of proc(5), of which 3 is the first here.
+    // After the program's name, which may hold anything: fields 16 and 17 of proc(5), of which 3 is
+    // the first here.
     let mut fields = text.rsplit_once(") ")?.1.split(' ').skip(13);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;

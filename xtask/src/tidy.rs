@@ -1,7 +1,8 @@
 //! `cargo xtask tidy`: rules that the compiler does not check.
 //!
 //! - a crate uses only the crates below it;
-//! - files form no import cycle, connections have no node's permissions, and the gateway names no protocol ([`parts`]);
+//! - files form no import cycle, connections have no node's permissions, and the gateway names no
+//!   protocol ([`parts`]);
 //! - every protocol and every internal topic has a way in the contract ([`ways`]);
 //! - every source file opens by saying what it owns;
 //! - CI runs README's two commands, and they share one build ([`sharing`]);
@@ -12,7 +13,8 @@
 //! - no test is ignored or left out of the build, and no code is left to be written;
 //! - no file has a path of the machine it was written on.
 //!
-//! Each check is a function that takes texts and returns problems, so that its test can plant a fault.
+//! Each check is a function that takes texts and returns problems, so that its test can plant a
+//! fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -109,7 +111,8 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks the repository at `root` against the rules that the compiler does not check, and prints each problem.
+/// Checks the repository at `root` against the rules that the compiler does not check, and prints
+/// each problem.
 pub fn check(root: &Path) -> Result<()> {
     let files = tracked_files(root)?;
     let mut problems = check_layers(&workspace_dependencies(root)?);
@@ -200,7 +203,8 @@ fn tracked_files(root: &Path) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Maps each crate of the workspace to the workspace crates that it depends on, without dev-dependencies. The names lack the prefix `walser-`.
+/// Maps each crate of the workspace to the workspace crates that it depends on, without
+/// dev-dependencies. The names lack the prefix `walser-`.
 fn workspace_dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let output = Command::new("cargo")
         .args(["metadata", "--format-version", "1", "--no-deps"])
@@ -240,7 +244,8 @@ fn workspace_dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<Strin
     Ok(dependencies_by_crate)
 }
 
-/// Reports each dependency between workspace crates that the table `LAYERS` does not allow, and each crate that it lacks.
+/// Reports each dependency between workspace crates that the table `LAYERS` does not allow, and
+/// each crate that it lacks.
 fn check_layers(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let table: BTreeMap<&str, &[&str]> = LAYERS.iter().copied().collect();
     let mut problems = Vec::new();
@@ -301,7 +306,8 @@ fn check_local_paths(file: &str, text: &str) -> Vec<String> {
     problems
 }
 
-/// Checks that the first 40 lines of README show the commands to run and test the broker, and that the CI script runs the same.
+/// Checks that the first 40 lines of README show the commands to run and test the broker, and that
+/// the CI script runs the same.
 fn check_readme_commands(readme: &str, ci_script: &str) -> Vec<String> {
     let mut problems = Vec::new();
     let first_screen: Vec<&str> = readme.lines().take(40).collect();
@@ -316,7 +322,8 @@ fn check_readme_commands(readme: &str, ci_script: &str) -> Vec<String> {
     problems
 }
 
-/// The inline code of a Markdown text. Blocks between fences are pictures and examples, and name nothing.
+/// The inline code of a Markdown text. Blocks between fences are pictures and examples, and name
+/// nothing.
 fn inline_code(text: &str) -> Vec<String> {
     let mut prose = String::new();
     let mut in_code_block = false;
@@ -336,8 +343,9 @@ fn inline_code(text: &str) -> Vec<String> {
     prose.split("\n\n").flat_map(code_spans).collect()
 }
 
-/// Reports each name in the inline code of ARCHITECTURE.md that does not exist: a path, a type, or a type's method or variant.
-/// Any other inline code is a setting, a value or a command, and is not checked.
+/// Reports each name in the inline code of ARCHITECTURE.md that does not exist: a path, a type, or
+/// a type's method or variant. Any other inline code is a setting, a value or a command, and is not
+/// checked.
 fn check_architecture_names(
     text: &str,
     files: &[String],
@@ -375,7 +383,8 @@ fn check_architecture_names(
         .collect()
 }
 
-/// Whether `name` looks like a path in the repository: `log.rs` or `crates/base/log`, but not `application/json`, `--key=a/b` or `/metrics`.
+/// Whether `name` looks like a path in the repository: `log.rs` or `crates/base/log`, but not
+/// `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
     let top_dirs = [
         "bench",
@@ -412,7 +421,8 @@ fn path_exists(name: &str, files: &[String]) -> bool {
     })
 }
 
-/// Whether `name` looks like a type or its member: `Log` or `Log::read`, but not `ISR`, `EIO` or a sentence.
+/// Whether `name` looks like a type or its member: `Log` or `Log::read`, but not `ISR`, `EIO` or a
+/// sentence.
 fn is_type(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_uppercase())
         && name.contains(|c: char| c.is_ascii_lowercase())
@@ -422,7 +432,8 @@ fn is_type(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, ':' | '_'))
 }
 
-/// Reports each relative Markdown link in `text` whose target is no file or directory of the repository.
+/// Reports each relative Markdown link in `text` whose target is no file or directory of the
+/// repository.
 fn check_links(file: &str, text: &str, files: &[String]) -> Vec<String> {
     let mut problems = Vec::new();
     for link in text
@@ -462,7 +473,8 @@ fn check_links(file: &str, text: &str, files: &[String]) -> Vec<String> {
     problems
 }
 
-/// Reports tests and doctests in a library whose manifest turns them off. A library without tests does that to shorten the build, and cargo would then skip its first test silently.
+/// Reports tests and doctests in a library whose manifest turns them off. A library without tests
+/// does that to shorten the build, and cargo would then skip its first test silently.
 fn check_disabled_tests(
     manifest: &str,
     manifest_text: &str,

@@ -53,7 +53,8 @@ impl ResponseBuffer {
         });
     }
 
-    /// The total length of the file ranges after `position`. A range exactly there belongs to the previous response.
+    /// The total length of the file ranges after `position`. A range exactly there belongs to the
+    /// previous response.
     pub(super) fn file_bytes_since(&self, position: usize) -> usize {
         self.ranges
             .iter()
@@ -63,7 +64,8 @@ impl ResponseBuffer {
             .sum()
     }
 
-    /// Writes as much as the socket accepts: buffered bytes with `send`, and the file ranges between them with `sendfile`. Returns true if something is left.
+    /// Writes as much as the socket accepts: buffered bytes with `send`, and the file ranges
+    /// between them with `sendfile`. Returns true if something is left.
     pub(super) fn flush(&mut self, mut stream: &TcpStream) -> io::Result<bool> {
         loop {
             let chunk_end = self
@@ -75,7 +77,8 @@ impl ResponseBuffer {
                 if self.ranges.is_empty() {
                     stream.write(bytes)
                 } else {
-                    // `MORE` lets the kernel put these bytes into one packet with the file range that follows.
+                    // `MORE` lets the kernel put these bytes into one packet with the file range
+                    // that follows.
                     send(stream, bytes, SendFlags::MORE).map_err(io::Error::from)
                 }
                 .map(|sent| self.written += sent)

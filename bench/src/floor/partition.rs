@@ -48,7 +48,8 @@ impl Partition {
         })
     }
 
-    /// Appends a batch that already has its base offset. The file is a ring buffer, so this may overwrite the oldest batches.
+    /// Appends a batch that already has its base offset. The file is a ring buffer, so this may
+    /// overwrite the oldest batches.
     pub(super) fn append(&mut self, batch: &[u8], record_count: i64) -> io::Result<()> {
         let len = batch.len() as u64;
         if self.position + len > self.file_bytes_max {

@@ -1,8 +1,8 @@
 //! The floor of a cluster: a leader passes batches on, and every process writes and syncs them.
 //!
-//! A group has all requests that the leader has received since the last one. The leader sends it to the
-//! followers, syncs its own copy meanwhile, and then waits for one byte from each. All write past the page cache
-//! into a file that has its blocks already, which is the fastest way to a disk.
+//! A group has all requests that the leader has received since the last one. The leader sends it to
+//! the followers, syncs its own copy meanwhile, and then waits for one byte from each. All write
+//! past the page cache into a file that has its blocks already, which is the fastest way to a disk.
 #![expect(
     clippy::disallowed_methods,
     reason = "the floor server is not part of the broker"
@@ -49,7 +49,8 @@ impl Replicator {
         self.pending.extend_from_slice(request);
     }
 
-    /// Sends the pending requests to all followers, syncs them locally meanwhile, and waits for each follower's one-byte acknowledgement.
+    /// Sends the pending requests to all followers, syncs them locally meanwhile, and waits for
+    /// each follower's one-byte acknowledgement.
     pub(super) fn commit(&mut self) -> io::Result<()> {
         let len = self.pending.len() - HEAD_LEN;
         if len == 0 {
@@ -72,7 +73,8 @@ impl Replicator {
     }
 }
 
-/// Runs a follower of the baseline server: writes and syncs each length-prefixed chunk from the leader, and acknowledges it with one byte.
+/// Runs a follower of the baseline server: writes and syncs each length-prefixed chunk from the
+/// leader, and acknowledges it with one byte.
 ///
 /// # Errors
 /// If the listener or the disk fails.
@@ -99,7 +101,8 @@ struct SyncedFile {
 }
 
 impl SyncedFile {
-    /// Creates a file for direct I/O, and writes it once in full, so that later syncs need not allocate blocks.
+    /// Creates a file for direct I/O, and writes it once in full, so that later syncs need not
+    /// allocate blocks.
     fn create(dir: &Path) -> io::Result<SyncedFile> {
         std::fs::create_dir_all(dir)?;
         let file = File::create(dir.join("synced"))?;
@@ -121,7 +124,8 @@ impl SyncedFile {
         &mut self.memory[skip..skip + len]
     }
 
-    /// Writes and syncs the first `len` bytes of [`SyncedFile::aligned_buffer`], rounded up to whole pages. Wraps around at the file's end.
+    /// Writes and syncs the first `len` bytes of [`SyncedFile::aligned_buffer`], rounded up to
+    /// whole pages. Wraps around at the file's end.
     fn write_and_sync(&mut self, len: usize) -> io::Result<()> {
         // Makes sure that the buffer is large enough.
         self.aligned_buffer(len);

@@ -96,8 +96,9 @@ impl Store {
         self.injected_error = Some((code, after));
     }
 
-    /// Handles one Kafka request of the baseline server, and appends its response to `out`, unless it is a fetch that has to wait for data.
-    /// Returns `None` if the request is malformed or unsupported.
+    /// Handles one Kafka request of the baseline server, and appends its response to `out`, unless
+    /// it is a fetch that has to wait for data. Returns `None` if the request is malformed or
+    /// unsupported.
     pub(super) fn handle_request(
         &mut self,
         request: &mut [u8],
@@ -193,7 +194,8 @@ impl Store {
         (out.position() > response_start).then_some(Handled::Done)
     }
 
-    /// Appends the batches of a Produce request directly from the receive buffer, and encodes the response by hand, because this path is measured. `None` if the request is truncated.
+    /// Appends the batches of a Produce request directly from the receive buffer, and encodes the
+    /// response by hand, because this path is measured. `None` if the request is truncated.
     fn produce(
         &mut self,
         request: &mut [u8],
@@ -279,7 +281,8 @@ impl Store {
             })
     }
 
-    /// Encodes a Fetch response with the data that is available now. The records stay in their files, and are sent with `sendfile`.
+    /// Encodes a Fetch response with the data that is available now. The records stay in their
+    /// files, and are sent with `sendfile`.
     pub(super) fn write_fetch_response(&self, fetch: &WaitingFetch, out: &mut ResponseBuffer) {
         let frame_start = out.position();
         out.put(&[0; 4]);
@@ -402,7 +405,8 @@ impl Store {
         response
     }
 
-    /// Returns each requested partition's log start offset for the timestamp -2, and its end offset for any other.
+    /// Returns each requested partition's log start offset for the timestamp -2, and its end offset
+    /// for any other.
     fn list_offsets(&self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
         let topics = request.topics.iter().map(|topic| {
             let partitions = self.topics.get(topic.name.as_str().as_bytes());
@@ -458,7 +462,8 @@ impl Store {
         }
     }
 
-    /// Describes the requested topics or all, with this server as the only broker and the leader of every partition.
+    /// Describes the requested topics or all, with this server as the only broker and the leader of
+    /// every partition.
     fn metadata(&self, request: &MetadataRequest) -> MetadataResponse {
         let names: Vec<Vec<u8>> = match &request.topics {
             None => self.topics.keys().cloned().collect(),
@@ -504,7 +509,8 @@ impl Store {
     }
 }
 
-/// Checks a batch's CRC, sets its base offset and appends it. Returns that offset, or a Kafka error code.
+/// Checks a batch's CRC, sets its base offset and appends it. Returns that offset, or a Kafka error
+/// code.
 fn append(
     partition: Option<&mut Partition>,
     batch: &mut [u8],
@@ -530,7 +536,8 @@ fn append(
     }
 }
 
-/// Acknowledges an offset commit without storing it: a commit is a record like any other, and the cost of a record is measured elsewhere. A test may inject an error.
+/// Acknowledges an offset commit without storing it: a commit is a record like any other, and the
+/// cost of a record is measured elsewhere. A test may inject an error.
 fn offset_commit(
     request: &OffsetCommitRequest,
     injected_error: &mut Option<(i16, u64)>,

@@ -65,7 +65,8 @@ impl Connection {
         !self.unsent.is_empty()
     }
 
-    /// Queues a request with the next correlation id. The frame's bytes are shared, so the id goes into a copy of its head.
+    /// Queues a request with the next correlation id. The frame's bytes are shared, so the id goes
+    /// into a copy of its head.
     pub(super) fn send(&mut self, request: InFlight, frame: Frame) {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let mut head = [0; HEAD_LEN];
@@ -81,7 +82,8 @@ impl Connection {
         });
     }
 
-    /// Writes as many queued frames as the socket accepts. Returns what to poll the socket for if that has changed, because the socket has become full or has drained.
+    /// Writes as many queued frames as the socket accepts. Returns what to poll the socket for if
+    /// that has changed, because the socket has become full or has drained.
     pub(super) fn flush(&mut self) -> io::Result<Option<Interest>> {
         let mut is_socket_full = false;
         while !self.unsent.is_empty() && !is_socket_full {
@@ -90,7 +92,8 @@ impl Connection {
             let mut total_len = 0;
             for (frame_slices, unsent) in slices.chunks_exact_mut(3).zip(&self.unsent) {
                 let (front, tail) = unsent.frame.parts();
-                // `head` replaces the first bytes of `front`, because it has this request's correlation id.
+                // `head` replaces the first bytes of `front`, because it has this request's
+                // correlation id.
                 let head = unsent.head.get(unsent.bytes_written..).unwrap_or_default();
                 let tail = tail
                     .get(unsent.bytes_written.saturating_sub(front.len())..)

@@ -38,7 +38,8 @@ struct Consumer {
 }
 
 impl EndToEnd {
-    /// Builds the producers, and `consumers` consumers with a connection to each leader. They start at `first_offsets`, the high watermarks before the run.
+    /// Builds the producers, and `consumers` consumers with a connection to each leader. They start
+    /// at `first_offsets`, the high watermarks before the run.
     pub(super) fn new(
         workload: &Workload,
         consumers: u32,
@@ -109,8 +110,9 @@ impl EndToEnd {
             })
     }
 
-    /// Records the end-to-end latency of each batch in a consumer's Fetch response, and advances its offsets.
-    /// A batch's offset tells which request produced it, and so when that was due. Fails if a batch is not the next one.
+    /// Records the end-to-end latency of each batch in a consumer's Fetch response, and advances
+    /// its offsets. A batch's offset tells which request produced it, and so when that was due.
+    /// Fails if a batch is not the next one.
     fn on_fetch_response(
         &mut self,
         consumer_index: usize,
@@ -188,8 +190,9 @@ impl Load for EndToEnd {
         self.producers.tick(now, context)
     }
 
-    /// Handles a Produce or a Fetch response. The producers' connections come first, and those of the consumers follow.
-    /// A consumer fetches again, unless the run is stopping and it has everything.
+    /// Handles a Produce or a Fetch response. The producers' connections come first, and those of
+    /// the consumers follow. A consumer fetches again, unless the run is stopping and it has
+    /// everything.
     fn on_response(
         &mut self,
         request: InFlight,

@@ -31,7 +31,8 @@ struct PartitionReader {
 }
 
 impl Fetch {
-    /// Builds `window` readers for each connection, each for one partition that the connection's node leads. They start at `log_starts`.
+    /// Builds `window` readers for each connection, each for one partition that the connection's
+    /// node leads. They start at `log_starts`.
     pub(super) fn new(
         workload: &Workload,
         window: u32,
@@ -103,7 +104,8 @@ impl Load for Fetch {
         schedule.map(Schedule::next)
     }
 
-    /// Starts all readers on the first call. With a rate limit, sends the fetches of waiting readers as the schedule allows.
+    /// Starts all readers on the first call. With a rate limit, sends the fetches of waiting
+    /// readers as the schedule allows.
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError> {
         if !self.has_started {
             self.has_started = true;
@@ -127,8 +129,9 @@ impl Load for Fetch {
         Ok(())
     }
 
-    /// Counts the batches of a Fetch response, and lets its reader fetch on. At the high watermark, the reader starts again from the log's start.
-    /// Fails if the partition is empty or the reader makes no progress.
+    /// Counts the batches of a Fetch response, and lets its reader fetch on. At the high watermark,
+    /// the reader starts again from the log's start. Fails if the partition is empty or the reader
+    /// makes no progress.
     fn on_response(
         &mut self,
         request: InFlight,

@@ -26,7 +26,8 @@ pub(super) struct FetchedBatch {
     pub(super) bytes: u64,
 }
 
-/// Calls `visit` for every partition of a Fetch response of version 11. Returns `None` if the response is truncated. An error of the whole response is reported as one of partition 0.
+/// Calls `visit` for every partition of a Fetch response of version 11. Returns `None` if the
+/// response is truncated. An error of the whole response is reported as one of partition 0.
 pub(super) fn for_each_partition<'a>(
     body: &'a [u8],
     mut visit: impl FnMut(FetchedPartition<'a>),

@@ -105,7 +105,8 @@ impl Groups {
         Str::from(format!("bench-{}", member % self.group_count))
     }
 
-    /// Sends a member's JoinGroup request on its own connection. The member counts as unstable until it has synced.
+    /// Sends a member's JoinGroup request on its own connection. The member counts as unstable
+    /// until it has synced.
     fn send_join(
         &mut self,
         member_index: usize,
@@ -140,7 +141,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Handles a JoinGroup response: sends SyncGroup, and encodes the member's heartbeat and offset commit for this generation in advance. After a transient error, it joins again.
+    /// Handles a JoinGroup response: sends SyncGroup, and encodes the member's heartbeat and offset
+    /// commit for this generation in advance. After a transient error, it joins again.
     fn on_join_response(
         &mut self,
         member: usize,
@@ -220,8 +222,9 @@ impl Groups {
         Ok(())
     }
 
-    /// Handles the response to a SyncGroup or Heartbeat while the consumer groups are still forming. After a transient error, the member joins again.
-    /// The load starts when all members are stable in their group's latest generation.
+    /// Handles the response to a SyncGroup or Heartbeat while the consumer groups are still
+    /// forming. After a transient error, the member joins again. The load starts when all members
+    /// are stable in their group's latest generation.
     fn on_formation_response(
         &mut self,
         member: usize,
@@ -275,8 +278,8 @@ impl Load for Groups {
         Some(self.schedule.next())
     }
 
-    /// Lets all members join on the first call. Then, at each scheduled time, one member commits an offset and another sends a heartbeat.
-    /// Commits begin only when all groups are stable.
+    /// Lets all members join on the first call. Then, at each scheduled time, one member commits an
+    /// offset and another sends a heartbeat. Commits begin only when all groups are stable.
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError> {
         if context.stopping {
             return Ok(());
@@ -334,7 +337,8 @@ impl Load for Groups {
         Ok(())
     }
 
-    /// Handles the response to a JoinGroup, SyncGroup, Heartbeat or OffsetCommit. Only commits count as measured requests.
+    /// Handles the response to a JoinGroup, SyncGroup, Heartbeat or OffsetCommit. Only commits
+    /// count as measured requests.
     fn on_response(
         &mut self,
         request: InFlight,

@@ -37,7 +37,8 @@ struct FrameRotation {
 }
 
 impl Produce {
-    /// Encodes all Produce requests of a workload in advance. Each connection rotates through the frames for its partitions, and equal frames are shared.
+    /// Encodes all Produce requests of a workload in advance. Each connection rotates through the
+    /// frames for its partitions, and equal frames are shared.
     pub(super) fn new(workload: &Workload, leaders: &Leaders) -> Result<Self, BenchError> {
         let (arrivals, per_request) = match workload.mode {
             Mode::Produce {
@@ -123,7 +124,8 @@ impl Produce {
         self.outstanding
     }
 
-    /// Sends a connection's next Produce request. Remembers when it was due, if end-to-end latency is measured.
+    /// Sends a connection's next Produce request. Remembers when it was due, if end-to-end latency
+    /// is measured.
     fn send(&mut self, connection: usize, intended_at: u64, context: &mut Context) {
         let Some(rotation) = self.rotations.get_mut(connection) else {
             return;
@@ -149,7 +151,8 @@ impl Produce {
         rotation.next = (rotation.next + 1) % rotation.frames.len().max(1);
     }
 
-    /// Handles a Produce response, and calls `on_ack` for every acknowledged batch. Without a fixed rate, each response triggers the connection's next request.
+    /// Handles a Produce response, and calls `on_ack` for every acknowledged batch. Without a fixed
+    /// rate, each response triggers the connection's next request.
     pub(super) fn on_produce_response(
         &mut self,
         request: InFlight,
@@ -168,7 +171,8 @@ impl Produce {
         Ok(())
     }
 
-    /// Counts the acknowledged batches of a Produce response, and its errors. `times` has when the request was due and when the response arrived. `None` if the response is truncated.
+    /// Counts the acknowledged batches of a Produce response, and its errors. `times` has when the
+    /// request was due and when the response arrived. `None` if the response is truncated.
     fn count_acks(
         &self,
         body: &[u8],
@@ -240,7 +244,8 @@ impl Load for Produce {
         self.schedule.as_ref().map(Schedule::next)
     }
 
-    /// At a fixed rate, sends the requests that are due, round-robin over the connections. Otherwise only fills each connection's window of in-flight requests, on the first call.
+    /// At a fixed rate, sends the requests that are due, round-robin over the connections.
+    /// Otherwise only fills each connection's window of in-flight requests, on the first call.
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError> {
         if context.stopping {
             return Ok(());
@@ -279,8 +284,9 @@ impl Load for Produce {
     }
 }
 
-/// Divides a leader's partitions into the sets that one connection's requests write to, with `per_request` partitions in each.
-/// With one partition per request, connections get disjoint partitions if there are enough.
+/// Divides a leader's partitions into the sets that one connection's requests write to, with
+/// `per_request` partitions in each. With one partition per request, connections get disjoint
+/// partitions if there are enough.
 fn partition_sets(assignment: ConnectionAssignment<'_>, per_request: u32) -> Vec<Vec<u32>> {
     let ConnectionAssignment {
         partitions,

@@ -36,7 +36,8 @@ impl Schedule {
         self.next = time;
     }
 
-    /// If the next request is due, returns its scheduled time and advances the schedule. Fractions of a nanosecond carry over, so the rate stays exact.
+    /// If the next request is due, returns its scheduled time and advances the schedule. Fractions
+    /// of a nanosecond carry over, so the rate stays exact.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,

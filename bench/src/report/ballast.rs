@@ -52,7 +52,8 @@ impl Ballast {
         Ok(self.file.metadata()?.len())
     }
 
-    /// Grows the file that reserves memory in the tmpfs to `bytes`, but leaves half of the free space.
+    /// Grows the file that reserves memory in the tmpfs to `bytes`, but leaves half of the free
+    /// space.
     pub(crate) fn fill(&self, bytes: u64) -> Result<()> {
         let mut size = self.bytes()?;
         let bytes = bytes.min((size + self.free_bytes()?) / 2);
@@ -64,8 +65,9 @@ impl Ballast {
         Ok(())
     }
 
-    /// Runs `work`, while a thread truncates this memory-reserving file as fast as the broker's logs grow in the same tmpfs.
-    /// The logs then get freshly freed pages. In a virtual machine, pages that were long unused are much slower to touch.
+    /// Runs `work`, while a thread truncates this memory-reserving file as fast as the broker's
+    /// logs grow in the same tmpfs. The logs then get freshly freed pages. In a virtual machine,
+    /// pages that were long unused are much slower to touch.
     pub(crate) fn shrink_during<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
         let target_free_bytes = self.free_bytes()? + AHEAD_BYTES;
         let is_done = AtomicBool::new(false);

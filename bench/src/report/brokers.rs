@@ -74,7 +74,8 @@ pub(crate) struct ProgramPaths {
     pub(crate) floor: PathBuf,
     /// `None` if Kafka is not part of the run.
     pub(crate) kafka: Option<Kafka>,
-    /// Walser's nodes write their timelines to this directory, each into a file named after its port.
+    /// Walser's nodes write their timelines to this directory, each into a file named after its
+    /// port.
     pub(crate) timelines: Option<PathBuf>,
 }
 
@@ -262,7 +263,8 @@ pub(crate) struct BrokerProcess {
 }
 
 impl BrokerProcess {
-    /// Starts a program and returns as soon as its process exists; see [`BrokerProcess::wait_until_listening`].
+    /// Starts a program and returns as soon as its process exists; see
+    /// [`BrokerProcess::wait_until_listening`].
     pub(crate) fn spawn(
         programs: &ProgramPaths,
         program: Program,
@@ -392,7 +394,8 @@ pub(crate) struct PreparedBroker {
 }
 
 impl PreparedBroker {
-    /// Prepares the data directory, ports, log file and command line of Kafka, Walser or the minimal baseline server, without starting it.
+    /// Prepares the data directory, ports, log file and command line of Kafka, Walser or the
+    /// minimal baseline server, without starting it.
     #[expect(clippy::disallowed_methods, reason = "the log file of a child")]
     pub(crate) fn new(
         programs: &ProgramPaths,
@@ -496,7 +499,8 @@ impl PreparedBroker {
     }
 }
 
-/// The broker's port and Kafka's controller port for a data directory. They are chosen once and kept in a file, so that a restarted node has the same.
+/// The broker's port and Kafka's controller port for a data directory. They are chosen once and
+/// kept in a file, so that a restarted node has the same.
 #[expect(clippy::disallowed_methods, reason = "the benchmark's own file")]
 fn assigned_ports(dir: &Path) -> Result<(u16, u16)> {
     let file = dir.join("ports");

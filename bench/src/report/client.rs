@@ -1,6 +1,6 @@
 //! A connection that sends one request at a time. It creates and deletes topics, observes a start,
-//! and sends the requests whose instructions are counted, and those for coordinators. Everything else
-//! that is timed uses the load generator.
+//! and sends the requests whose instructions are counted, and those for coordinators. Everything
+//! else that is timed uses the load generator.
 
 mod admin;
 
@@ -229,7 +229,8 @@ impl Frame {
         Frame::produce_with(-1, topic, partition..partition + 1, 1, 1000, time)
     }
 
-    /// Encodes a Produce request that has the same batch of `records` generated records for each of `partitions`.
+    /// Encodes a Produce request that has the same batch of `records` generated records for each of
+    /// `partitions`.
     fn produce_with(
         acks: i16,
         topic: &str,

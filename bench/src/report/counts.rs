@@ -1,4 +1,5 @@
-//! Instructions and system calls per request, counted by callgrind: a guard that is immune to noise on the machine.
+//! Instructions and system calls per request, counted by callgrind: a guard that is immune to noise
+//! on the machine.
 //!
 //! The release binary runs with one worker thread and serves one connection that waits for each
 //! response, so every request takes the same path. It is run with N and with 2 N requests. Start,
@@ -117,8 +118,9 @@ pub(crate) enum Baseline {
     Update,
 }
 
-/// Counts the broker's instructions and system calls per request under callgrind. Compares them with the baseline in `file`, or updates that.
-/// Each case runs with N and with 2 N requests, so that the difference leaves out start and stop. Noise only adds, so the lowest attempt counts.
+/// Counts the broker's instructions and system calls per request under callgrind. Compares them
+/// with the baseline in `file`, or updates that. Each case runs with N and with 2 N requests, so
+/// that the difference leaves out start and stop. Noise only adds, so the lowest attempt counts.
 pub(crate) fn run(
     walser: &Path,
     file: &Path,
@@ -189,7 +191,8 @@ fn relative_change(before: u64, now: u64) -> f64 {
     to_f64(now) / to_f64(before.max(1)) - 1.0
 }
 
-/// Compares new counts of instructions and system calls with the recorded baseline. Fails if any has risen beyond its tolerance, and then says whether the compiler or processor differs.
+/// Compares new counts of instructions and system calls with the recorded baseline. Fails if any
+/// has risen beyond its tolerance, and then says whether the compiler or processor differs.
 fn compare(recorded: &InstructionCounts, counted: &InstructionCounts) -> Result<ExitCode> {
     let update_command = "cargo xtask bench --counts --write";
     let mut regressions = 0;
@@ -264,7 +267,8 @@ fn write_baseline(file: &Path, counted: InstructionCounts) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the broker under callgrind, and sends it `requests` requests. Returns the instructions and system calls from its start to its stop.
+/// Runs the broker under callgrind, and sends it `requests` requests. Returns the instructions and
+/// system calls from its start to its stop.
 fn measure_run(walser: &Path, scratch: &Path, case: &RequestCase, requests: u32) -> Result<Cost> {
     let storage = Storage::on_disk(&scratch.join("counts"))?;
     let output: PathBuf = storage.path().join("callgrind.out");
@@ -317,7 +321,8 @@ fn measure_run(walser: &Path, scratch: &Path, case: &RequestCase, requests: u32)
     })
 }
 
-/// Waits until the broker listens, fills a topic, sends the case's request `requests` times, and stops the broker with SIGTERM.
+/// Waits until the broker listens, fills a topic, sends the case's request `requests` times, and
+/// stops the broker with SIGTERM.
 fn send_requests(
     child: &mut std::process::Child,
     address: std::net::SocketAddr,

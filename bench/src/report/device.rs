@@ -52,8 +52,9 @@ enum SyncTarget {
     Journal,
 }
 
-/// Measures how fast the disk under `scratch` makes writes durable, without a broker, and prints Markdown tables.
-/// They compare syncing log segments directly with syncing one preallocated write-ahead journal.
+/// Measures how fast the disk under `scratch` makes writes durable, without a broker, and prints
+/// Markdown tables. They compare syncing log segments directly with syncing one preallocated
+/// write-ahead journal.
 pub(crate) fn run(scratch: &Path) -> Result<()> {
     let dir = scratch.join("device");
     let _ = std::fs::remove_dir_all(&dir);
@@ -110,7 +111,8 @@ fn format_speed(per_second: f64, bytes: usize) -> String {
     )
 }
 
-/// Repeats `work` for `duration`, and passes it the number of the iteration. Returns the iterations per second.
+/// Repeats `work` for `duration`, and passes it the number of the iteration. Returns the iterations
+/// per second.
 fn measure_rate(duration: Duration, mut work: impl FnMut(u64) -> Result<()>) -> Result<f64> {
     let started_at = now();
     let mut iterations = 0_u32;
@@ -161,7 +163,9 @@ enum SyncStrategy {
     Journal,
 }
 
-/// Measures how often per second a small append to each of `partitions` files can be made durable: by a sync of each file, of the file system, or of one preallocated journal with a copy of the appends.
+/// Measures how often per second a small append to each of `partitions` files can be made durable:
+/// by a sync of each file, of the file system, or of one preallocated journal with a copy of the
+/// appends.
 fn measure_group_commits(dir: &Path, partitions: usize, strategy: SyncStrategy) -> Result<f64> {
     let segments = dir.join("segments");
     std::fs::create_dir_all(&segments)?;
@@ -214,7 +218,8 @@ fn measure_buffered_writes(dir: &Path, files: u64) -> Result<f64> {
     Ok(rate)
 }
 
-/// Measures the durable appends of `bytes` per second to one log segment. Either the segment is synced, or a copy in a preallocated journal.
+/// Measures the durable appends of `bytes` per second to one log segment. Either the segment is
+/// synced, or a copy in a preallocated journal.
 fn measure_durable_appends(dir: &Path, bytes: usize, target: SyncTarget) -> Result<f64> {
     let segment = create(&dir.join("segment"))?;
     let journal = create_preallocated(&dir.join("journal"))?;

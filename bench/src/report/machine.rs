@@ -128,7 +128,8 @@ pub(crate) fn idle_share(window: Duration) -> Result<f64> {
     Ok((after.0 - before.0) / total)
 }
 
-/// Waits until the CPUs are idle for at least the fraction `idle_min` of the time, but not longer than `timeout`. Returns the last idle fraction, which is lower after a timeout.
+/// Waits until the CPUs are idle for at least the fraction `idle_min` of the time, but not longer
+/// than `timeout`. Returns the last idle fraction, which is lower after a timeout.
 pub(crate) fn wait_until_idle(idle_min: f64, timeout: Duration) -> Result<f64> {
     let started_at = now();
     let mut has_reported = false;

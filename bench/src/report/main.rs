@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: compares Walser with Apache Kafka and with the floor server, and guards
 //! against regressions.
 //!
-//! The modules in the order of a run: `scenarios` defines what is measured, and `brokers` starts the
-//! programs. `measure` applies load with the generator of `walser_bench` and reads the resources
-//! used (`usage`). `results` stores every repeat, and `page` and `plot` present them. `counts` is
-//! the guard.
+//! The modules in the order of a run: `scenarios` defines what is measured, and `brokers` starts
+//! the programs. `measure` applies load with the generator of `walser_bench` and reads the
+//! resources used (`usage`). `results` stores every repeat, and `page` and `plot` present them.
+//! `counts` is the guard.
 
 mod ballast;
 mod brokers;
@@ -46,7 +46,8 @@ const OPEN_FILES: u64 = 65_536;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", version)]
 struct Cli {
-    /// Count instructions and system calls per request with callgrind and check the counts stored in the repository
+    /// Count instructions and system calls per request with callgrind and check the counts stored
+    /// in the repository
     #[arg(long, conflicts_with = "render")]
     counts: bool,
     /// Measure how fast the disk can make writes durable, without any broker
@@ -96,7 +97,8 @@ struct Cli {
     /// A statically linked binary whose size is included in the report
     #[arg(long, value_name = "FILE")]
     static_binary: Option<PathBuf>,
-    /// Directory for results and report. Runs that break the rules for publishing need one [default: docs/benchmarks]
+    /// Directory for results and report. Runs that break the rules for publishing need one
+    /// [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
     /// Directory for the logs during the run [default: target/bench]
@@ -121,8 +123,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Does what the command line selects: one of the special measurements, or the comparison of the brokers in the chosen scenarios.
-/// A comparison saves its raw results as JSON and renders a page. Results for the repository's documentation must meet stricter rules.
+/// Does what the command line selects: one of the special measurements, or the comparison of the
+/// brokers in the chosen scenarios. A comparison saves its raw results as JSON and renders a page.
+/// Results for the repository's documentation must meet stricter rules.
 fn run(cli: &Cli) -> Result<ExitCode> {
     if cli.scale {
         scale::run()?;
@@ -315,7 +318,8 @@ fn select_scenarios(cli: &Cli, all: Vec<Scenario>) -> Result<Vec<Scenario>> {
     Ok(all.into_iter().filter(is_selected).collect())
 }
 
-/// The JSON file with the raw results. That of single nodes is named after Kafka's version. Without Kafka, it is the newest such file in `dir`.
+/// The JSON file with the raw results. That of single nodes is named after Kafka's version. Without
+/// Kafka, it is the newest such file in `dir`.
 fn results_path(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf> {
     if cli.cluster {
         return Ok(dir.join("cluster.json"));
@@ -341,7 +345,8 @@ fn results_path(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf>
         .unwrap_or_else(|| dir.join("kafka-none.json")))
 }
 
-/// Adds a description of each measured program to the results: versions, binary sizes and JVM flags. Keeps the earlier size of the static binary if none is given.
+/// Adds a description of each measured program to the results: versions, binary sizes and JVM
+/// flags. Keeps the earlier size of the static binary if none is given.
 fn describe_programs(
     results: &mut Results,
     programs: &ProgramPaths,

@@ -38,7 +38,8 @@ use metrics::{Metrics, add_device_limits, add_footprint, compute_metrics};
 /// The longest time a JVM runs a scenario before it is measured, in seconds.
 const JIT_WARM_UP_SECONDS: f64 = 6.0;
 
-/// How long a cluster's warm-up writes large batches to one topic. More would fill the space for the logs.
+/// How long a cluster's warm-up writes large batches to one topic. More would fill the space for
+/// the logs.
 const BULK_SECONDS: f64 = 5.0;
 
 /// The most that a producing run may write: two gigabytes per second in a short run, half a
@@ -127,8 +128,9 @@ impl BenchmarkSession {
         self.results
     }
 
-    /// Runs all repeats of the scenarios for each program. The programs alternate, and scenarios that can share a broker process run together, so that a JVM warms up only once for them.
-    /// A failure is recorded, and the other runs go on.
+    /// Runs all repeats of the scenarios for each program. The programs alternate, and scenarios
+    /// that can share a broker process run together, so that a JVM warms up only once for them. A
+    /// failure is recorded, and the other runs go on.
     pub(crate) fn run(&mut self, scenarios: &[Scenario]) -> Result<()> {
         let program_kinds = self.options.program_kinds.clone();
         let repeats = self.options.repeats;
@@ -244,7 +246,8 @@ impl BenchmarkSession {
                 .iter_mut()
                 .try_for_each(BrokerProcess::ensure_running)?;
             if program == Program::Floor {
-                // The baseline server never deletes a topic's files, so use a new one. It starts immediately.
+                // The baseline server never deletes a topic's files, so use a new one. It starts
+                // immediately.
                 cluster::stop(nodes)?;
                 nodes = start(scenario.name)?;
             }
@@ -273,7 +276,8 @@ impl BenchmarkSession {
         }
     }
 
-    /// Runs several kinds of unmeasured load, so that Kafka's JVM has compiled the code it will need. Then pins a single node to its core.
+    /// Runs several kinds of unmeasured load, so that Kafka's JVM has compiled the code it will
+    /// need. Then pins a single node to its core.
     fn warm_up(&self, program: Program, nodes: &[BrokerProcess]) -> Result<()> {
         if self.options.warm_up_seconds <= 0.0 {
             return Ok(());
@@ -318,7 +322,8 @@ impl BenchmarkSession {
             produce(1000, 0.1),
             end_to_end,
         ] {
-            // Large batches on all replicas would fill the space for the logs, so their topic is recreated often.
+            // Large batches on all replicas would fill the space for the logs, so their topic is
+            // recreated often.
             let is_bulk = nodes.len() > 1 && workload.batch.records > 1;
             let mut remaining_seconds = workload.seconds;
             while remaining_seconds > 0.0 {
@@ -329,7 +334,8 @@ impl BenchmarkSession {
                 };
                 remaining_seconds -= seconds;
                 create_topic(nodes, PARTITIONS, Durability::Relaxed)?;
-                // The results of a warm-up are not used, so a run that is too short does not matter.
+                // The results of a warm-up are not used, so a run that is too short does not
+                // matter.
                 if let Err(error) = run_load(
                     &Workload {
                         seconds,
@@ -345,8 +351,9 @@ impl BenchmarkSession {
         cluster::pin(nodes)
     }
 
-    /// Measures a workload on running brokers, with a new topic. `fill` is a load that first writes the records to read.
-    /// Some scenarios also measure the disk alone before and after, to compare the broker with its limit.
+    /// Measures a workload on running brokers, with a new topic. `fill` is a load that first writes
+    /// the records to read. Some scenarios also measure the disk alone before and after, to compare
+    /// the broker with its limit.
     fn measure_load(
         &self,
         program: Program,
@@ -413,8 +420,8 @@ impl BenchmarkSession {
         ))
     }
 
-    /// Gives a JVM time to compile the code for this scenario, on the core on which it is measured. A
-    /// compiler that runs during the measurement would count as CPU time of the broker.
+    /// Gives a JVM time to compile the code for this scenario, on the core on which it is measured.
+    /// A compiler that runs during the measurement would count as CPU time of the broker.
     fn warm_up_jit(
         &self,
         nodes: impl AsRef<[BrokerProcess]>,
@@ -448,7 +455,8 @@ impl BenchmarkSession {
         }
     }
 
-    /// Measures the memory, threads and open files of a new broker process: idle, with many idle connections, and under load.
+    /// Measures the memory, threads and open files of a new broker process: idle, with many idle
+    /// connections, and under load.
     fn measure_memory(
         &self,
         program: Program,
@@ -492,7 +500,8 @@ impl BenchmarkSession {
         Ok(metrics)
     }
 
-    /// Measures the time from the start of a broker's process until it listens, and until it acknowledges a first record. An earlier process has created the topic.
+    /// Measures the time from the start of a broker's process until it listens, and until it
+    /// acknowledges a first record. An earlier process has created the topic.
     fn measure_startup(&self, program: Program, storage: &Storage) -> Result<Metrics> {
         let dir = storage.path().join("broker");
         let frame = Frame::produce(TOPIC, 1, 1, 1000)?;
@@ -522,7 +531,8 @@ impl BenchmarkSession {
         ]))
     }
 
-    /// Waits until 80 % of the tmpfs is free again, because a broker may delete topics in the background. Returns at once for a disk.
+    /// Waits until 80 % of the tmpfs is free again, because a broker may delete topics in the
+    /// background. Returns at once for a disk.
     fn wait_for_free_space(&self, storage: &Storage) -> Result<()> {
         let required_bytes = (self.options.memory_gib << 30) / 10 * 8;
         let started_at = now();
@@ -538,8 +548,9 @@ impl BenchmarkSession {
         Ok(())
     }
 
-    /// Prints the metrics of one benchmark run and saves them, or records why it has failed. `load` has the machine's load averages before the run.
-    /// A scenario's first result in this session replaces those of earlier sessions.
+    /// Prints the metrics of one benchmark run and saves them, or records why it has failed. `load`
+    /// has the machine's load averages before the run. A scenario's first result in this session
+    /// replaces those of earlier sessions.
     fn record_result(
         &mut self,
         scenario: &Scenario,

@@ -1,8 +1,8 @@
-//! Generates the report from the raw results: a page and its plots. There is one [`Page`] for single
-//! nodes, one for clusters, and one for coordinators.
+//! Generates the report from the raw results: a page and its plots. There is one [`Page`] for
+//! single nodes, one for clusters, and one for coordinators.
 //!
-//! A page has the medians of its headline figures, and the raw results have the rest. Scenarios that
-//! were not run are omitted.
+//! A page has the medians of its headline figures, and the raw results have the rest. Scenarios
+//! that were not run are omitted.
 
 mod cluster;
 mod coordinators;
@@ -131,7 +131,8 @@ impl Page {
         Ok(())
     }
 
-    /// Renders the Markdown page: the table of headline results, where they were measured, and the plots. `results_file` is the linked JSON file.
+    /// Renders the Markdown page: the table of headline results, where they were measured, and the
+    /// plots. `results_file` is the linked JSON file.
     fn render(
         &self,
         results: &Results,
@@ -156,7 +157,8 @@ impl Page {
         text
     }
 
-    /// Renders a Markdown table with a row for each headline metric that Walser has: the median of each program, and Walser's ratio to the others. Footnotes mark limited runs.
+    /// Renders a Markdown table with a row for each headline metric that Walser has: the median of
+    /// each program, and Walser's ratio to the others. Footnotes mark limited runs.
     fn render_table(&self, results: &Results, scenarios: &[Scenario]) -> String {
         let was_measured =
             |rival: &Program| *rival == Program::Kafka || results.programs.contains_key(rival);

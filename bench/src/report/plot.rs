@@ -103,7 +103,8 @@ pub(crate) fn bar_charts(title: &str, subtitle: &str, panels: &[Panel], columns:
     finish_svg(svg)
 }
 
-/// Draws a panel of horizontal bars with their names and values. A bar ends at the median, and its whisker spans minimum to maximum.
+/// Draws a panel of horizontal bars with their names and values. A bar ends at the median, and its
+/// whisker spans minimum to maximum.
 fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, row_height: f64) {
     const NAME_WIDTH: f64 = 58.0;
     const VALUE_WIDTH: f64 = 62.0;
@@ -195,7 +196,8 @@ impl Axis {
     }
 }
 
-/// Draws a line chart with logarithmic axes. Each line shows medians, within a band from minimum to maximum. Draws nothing without a positive value.
+/// Draws a line chart with logarithmic axes. Each line shows medians, within a band from minimum to
+/// maximum. Draws nothing without a positive value.
 fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
     let left = 78.0;
     let right = 800.0;

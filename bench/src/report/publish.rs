@@ -1,6 +1,7 @@
 //! The rules for figures in `docs/benchmarks`: a clean commit, a warm peer, and three repeats.
 //!
-//! `measure` checks the fourth rule before each turn: the machine must be idle. A run with `--output` elsewhere is free of all.
+//! `measure` checks the fourth rule before each turn: the machine must be idle. A run with
+//! `--output` elsewhere is free of all.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,8 @@ use anyhow::{Context, Result, bail};
 /// The repeats of a published figure.
 pub(crate) const REPEATS_MIN: u32 = 3;
 
-/// Git's names for everything but the reports. A run may follow another one whose report is not committed yet.
+/// Git's names for everything but the reports. A run may follow another one whose report is not
+/// committed yet.
 const SOURCES: [&str; 4] = [
     "--",
     ".",
@@ -67,7 +69,8 @@ pub(crate) fn commit(root: &Path) -> Result<String> {
         })
 }
 
-/// Fails unless this benchmark run may be published in the documentation: it needs a clean commit, a current binary, a warm Kafka and enough repeats.
+/// Fails unless this benchmark run may be published in the documentation: it needs a clean commit,
+/// a current binary, a warm Kafka and enough repeats.
 pub(crate) fn ensure_publishable(root: &Path, conditions: &RunConditions<'_>) -> Result<()> {
     let modified = |path: &Path| {
         std::fs::metadata(path)
@@ -90,7 +93,8 @@ pub(crate) fn ensure_publishable(root: &Path, conditions: &RunConditions<'_>) ->
     }
 }
 
-/// The reasons why a benchmark run must not be published. `is_dirty` means uncommitted changes, and `is_stale` a binary that is older than its sources.
+/// The reasons why a benchmark run must not be published. `is_dirty` means uncommitted changes, and
+/// `is_stale` a binary that is older than its sources.
 fn broken_rules(
     conditions: &RunConditions<'_>,
     is_dirty: bool,

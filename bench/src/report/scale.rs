@@ -1,7 +1,8 @@
-//! `--scale`: the controller's decisions and the balancer's plans on the metadata of a very large cluster.
+//! `--scale`: the controller's decisions and the balancer's plans on the metadata of a very large
+//! cluster.
 //!
-//! These are the real functions, on one core. No node runs, so nothing here includes the network, a disk, or the work of
-//! the nodes that apply a change.
+//! These are the real functions, on one core. No node runs, so nothing here includes the network, a
+//! disk, or the work of the nodes that apply a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,7 +93,8 @@ fn print_timed_row<T>(
     Ok(())
 }
 
-/// Builds the metadata image of `NODES` brokers and `TOPICS` topics, through the controller's real decisions.
+/// Builds the metadata image of `NODES` brokers and `TOPICS` topics, through the controller's real
+/// decisions.
 fn build_large_cluster() -> Image {
     let mut image = (1..=NODES).fold(
         apply_operation(
@@ -124,7 +126,8 @@ fn build_large_cluster() -> Image {
     image
 }
 
-/// Invents each node's disk usage for the balancer: half-full disks, and partitions of 1 MiB to 4 GiB, by topic.
+/// Invents each node's disk usage for the balancer: half-full disks, and partitions of 1 MiB to 4
+/// GiB, by topic.
 fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, DiskReport> {
     let empty = |node: NodeId| DiskReport {
         disks: vec![DiskUsage {
@@ -151,7 +154,8 @@ fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, DiskReport> {
     usage_by_node
 }
 
-/// Times the controller's decisions, snapshots and the balancer's plans on the metadata of a million partitions, and prints the table of `docs/design/scale.md`.
+/// Times the controller's decisions, snapshots and the balancer's plans on the metadata of a
+/// million partitions, and prints the table of `docs/design/scale.md`.
 pub(crate) fn run() -> Result<()> {
     let rss_mb = || crate::usage::footprint(std::process::id()).map(|footprint| footprint.rss_mb);
     let rss_before = rss_mb()?;

@@ -225,7 +225,8 @@ pub(crate) const RECORD_SIZE_SCENARIOS: [(f64, &str, &str); 6] = [
     (1_000_000.0, "1 MB", "size-1m"),
 ];
 
-/// A load that produces batches of `records` records as fast as it can, with `window` requests in flight on each connection.
+/// A load that produces batches of `records` records as fast as it can, with `window` requests in
+/// flight on each connection.
 fn produce_workload(records: u32, value_bytes: u32, window: u32) -> Workload {
     Workload {
         mode: Mode::Produce {
@@ -267,7 +268,8 @@ fn end_to_end_workload(rate: f64, records: u32, consumers: u32) -> Workload {
     }
 }
 
-/// A benchmark scenario that runs `workload` on all programs, with logs in memory and without syncs.
+/// A benchmark scenario that runs `workload` on all programs, with logs in memory and without
+/// syncs.
 fn load_scenario(
     name: &'static str,
     title: &'static str,
@@ -302,7 +304,8 @@ pub(crate) fn all() -> Vec<Scenario> {
 }
 
 impl Scenario {
-    /// Whether a name from the command line selects this scenario: a prefix of its name, or `storage` for all scenarios of the storage engine.
+    /// Whether a name from the command line selects this scenario: a prefix of its name, or
+    /// `storage` for all scenarios of the storage engine.
     pub(crate) fn matches_name(&self, name: &str) -> bool {
         let storage = matches!(
             self.section,
@@ -325,7 +328,8 @@ impl Scenario {
     }
 }
 
-/// The scenarios that measure the broker's CPU time for Produce requests of various shapes. Those that write gigabytes per second are kept short.
+/// The scenarios that measure the broker's CPU time for Produce requests of various shapes. Those
+/// that write gigabytes per second are kept short.
 fn produce_scenarios() -> Vec<Scenario> {
     let all_partitions = Workload {
         mode: Mode::Produce {

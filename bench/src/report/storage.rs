@@ -64,7 +64,8 @@ impl Storage {
         crate::machine::filesystem(&self.path)
     }
 
-    /// Runs `work`, which writes up to `bytes` bytes to the brokers' logs. On a tmpfs, that memory is reserved beforehand and released as the logs grow.
+    /// Runs `work`, which writes up to `bytes` bytes to the brokers' logs. On a tmpfs, that memory
+    /// is reserved beforehand and released as the logs grow.
     pub(crate) fn while_writing<T>(&self, bytes: u64, work: impl FnOnce() -> T) -> Result<T> {
         let Some(ballast) = &self.ballast else {
             return Ok(work());

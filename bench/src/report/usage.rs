@@ -80,7 +80,8 @@ impl CpuClock {
         Ok(clock)
     }
 
-    /// The CPU time used since `earlier`: the sum of the threads' exact run times, split into user and kernel time by the coarser tick counts.
+    /// The CPU time used since `earlier`: the sum of the threads' exact run times, split into user
+    /// and kernel time by the coarser tick counts.
     pub(crate) fn since(&self, earlier: &CpuClock) -> CpuTime {
         let user = self.user_ticks - earlier.user_ticks;
         let system = self.system_ticks - earlier.system_ticks;

@@ -1,4 +1,5 @@
-//! The handlers, by subject. The comments on their `JsonSchema` types become part of the OpenAPI document.
+//! The handlers, by subject. The comments on their `JsonSchema` types become part of the OpenAPI
+//! document.
 
 pub(crate) mod access;
 pub(crate) mod balance;

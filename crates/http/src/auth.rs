@@ -1,6 +1,7 @@
 //! Authenticates requests: by a password, a bearer token or the console's cookie.
 //!
-//! Checking a password takes a millisecond, so a success is cached under a keyed hash of its secret and the peer's address. It ends as soon as the user is deleted or gets another password.
+//! Checking a password takes a millisecond, so a success is cached under a keyed hash of its secret
+//! and the peer's address. It ends as soon as the user is deleted or gets another password.
 
 use broker::security::SecurityGuard;
 use std::collections::HashMap;
@@ -24,7 +25,8 @@ pub(crate) struct AuthCache {
     entries: Mutex<HashMap<Vec<u8>, (Caller, Deadline)>>,
 }
 
-/// A secret that a client presents. The kinds are kept apart, or a cookie could try passwords without being slowed down.
+/// A secret that a client presents. The kinds are kept apart, or a cookie could try passwords
+/// without being slowed down.
 #[derive(Clone, Copy)]
 pub(crate) enum Secret<'a> {
     Cookie(&'a str),
@@ -39,7 +41,8 @@ impl AuthCache {
         }
     }
 
-    /// The key under which a secret from this peer is cached. It is a keyed hash, so the cache holds no secret.
+    /// The key under which a secret from this peer is cached. It is a keyed hash, so the cache
+    /// holds no secret.
     fn cache_key(&self, secret: Secret<'_>, peer: Peer) -> Vec<u8> {
         let text = match secret {
             Secret::Cookie(text) => format!("cookie {} {text}", peer.connection.address),
@@ -59,7 +62,8 @@ impl AuthCache {
             .map(|(caller, _)| caller.clone())
     }
 
-    /// Caches a successful authentication for `LOGIN_LIFETIME`. At the per-user limit, it first evicts that user's oldest entry, and at the total limit the oldest of all.
+    /// Caches a successful authentication for `LOGIN_LIFETIME`. At the per-user limit, it first
+    /// evicts that user's oldest entry, and at the total limit the oldest of all.
     pub fn insert(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
         let key = self.cache_key(secret, peer);
         let (total_max, per_user_max) = LOGINS_MAX;
@@ -87,8 +91,8 @@ impl AuthCache {
     }
 }
 
-/// The name of the session cookie, which includes the local port. Browsers share cookies among the ports of a host, so nodes on one host
-/// need different names.
+/// The name of the session cookie, which includes the local port. Browsers share cookies among the
+/// ports of a host, so nodes on one host need different names.
 pub(crate) fn cookie_name(peer: Peer) -> String {
     format!("walser-{}", peer.local_port)
 }
@@ -103,7 +107,8 @@ pub(crate) fn session_cookie(headers: &HeaderMap, peer: Peer) -> Option<Secret<'
 }
 
 impl From<LoginError> for Error {
-    /// Maps a failed authentication to a 401. The message has details only if the connection or the mechanism is too weak, and none for wrong credentials.
+    /// Maps a failed authentication to a 401. The message has details only if the connection or the
+    /// mechanism is too weak, and none for wrong credentials.
     fn from(error: LoginError) -> Error {
         match error {
             LoginError::TooWeak(requirement) => Code::LoginFailed.with_message(requirement),
@@ -129,7 +134,8 @@ pub(crate) struct Peer {
 }
 
 impl AuthCache {
-    /// Authenticates a request by its session cookie or its `Authorization` header, which has a bearer token or a password.
+    /// Authenticates a request by its session cookie or its `Authorization` header, which has a
+    /// bearer token or a password.
     ///
     /// Uses a cached result if that is not expired or revoked, and caches a new one.
     #[env::boxed]

@@ -27,7 +27,8 @@ pub(crate) const CLIENT_ID: &str = "http";
 
 /// The schema registry, as the API uses it.
 pub trait SchemaRegistry: Sync {
-    /// The function that formats errors for the registry's clients, if `path` belongs to the registry.
+    /// The function that formats errors for the registry's clients, if `path` belongs to the
+    /// registry.
     fn error_formatter(&self, path: &str) -> Option<fn(Error) -> Response>;
     /// Reads records by their schemas, with the permissions of a caller.
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder>;
@@ -54,7 +55,8 @@ pub struct AppState {
     /// The process's limit on open files.
     pub open_files_max: usize,
     pub(crate) registry: Option<&'static dyn SchemaRegistry>,
-    /// Set for a server that only imitates the API of another product. Formats errors as its clients expect.
+    /// Set for a server that only imitates the API of another product. Formats errors as its
+    /// clients expect.
     pub(crate) standalone_error_formatter: Option<fn(Error) -> Response>,
     /// The OpenAPI document, written when it is first requested.
     pub(crate) openapi: LazyLock<String, Box<dyn FnOnce() -> String + Send>>,
@@ -66,7 +68,8 @@ pub struct AppState {
 }
 
 impl AppState {
-    /// Runs CPU-heavy work on a blocking thread, so that it does not hold up connections. Waits if all workers are busy.
+    /// Runs CPU-heavy work on a blocking thread, so that it does not hold up connections. Waits if
+    /// all workers are busy.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

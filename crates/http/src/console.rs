@@ -1,4 +1,5 @@
-//! Serves the files of the console. They are built from `console/` and committed, so cargo needs no Node.
+//! Serves the files of the console. They are built from `console/` and committed, so cargo needs no
+//! Node.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::path::Path;
@@ -46,7 +47,8 @@ impl StaticFile {
         self.name.trim_end_matches("index.html")
     }
 
-    /// Responds with this file: the embedded one, or that in `http.console.dir` if that is set. Responds with 304 if the client's ETag matches.
+    /// Responds with this file: the embedded one, or that in `http.console.dir` if that is set.
+    /// Responds with 304 if the client's ETag matches.
     pub fn serve(&self, app: &AppState, headers: &HeaderMap) -> Response {
         let read = |dir| {
             app.gateway

@@ -31,7 +31,9 @@ impl hyper::body::Body for CountedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
-    /// Yields the body's next frame. Splits a large frame into chunks, because hyper's buffer keeps the size of the largest one. That frame counts against the node's memory budget until its last chunk is taken.
+    /// Yields the body's next frame. Splits a large frame into chunks, because hyper's buffer keeps
+    /// the size of the largest one. That frame counts against the node's memory budget until its
+    /// last chunk is taken.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -55,7 +55,8 @@ pub(crate) struct Failure {
 }
 
 impl Code {
-    /// Builds an error with this code. Logs and counts it as a rejected request if a limit caused it.
+    /// Builds an error with this code. Logs and counts it as a rejected request if a limit caused
+    /// it.
     pub fn with_message(self, message: impl Display) -> Error {
         if matches!(self, Code::TooLarge | Code::Busy) {
             broker::refusals::record_limit_hit("http", &message);
@@ -112,7 +113,8 @@ pub fn no_such(kind: &str, name: impl Display) -> Error {
 }
 
 impl From<gateway::Error> for Error {
-    /// Maps an error of the protocol-independent gateway to the HTTP API's code, and keeps its message.
+    /// Maps an error of the protocol-independent gateway to the HTTP API's code, and keeps its
+    /// message.
     fn from(gateway::Error { kind, message }: gateway::Error) -> Error {
         let code = match kind {
             Kind::Invalid | Kind::BadTime | Kind::BadGroup | Kind::BadFilter | Kind::OutOfRange => {

@@ -1,4 +1,5 @@
-//! What handlers take and return. Each type reads or writes itself, and describes itself for OpenAPI.
+//! What handlers take and return. Each type reads or writes itself, and describes itself for
+//! OpenAPI.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -35,7 +36,8 @@ pub struct Query<T>(pub T);
 pub struct Json<T>(pub T);
 
 impl Input for () {
-    /// For a route without input. Rejects URL parameters, because ignoring a `dry_run` would do harm.
+    /// For a route without input. Rejects URL parameters, because ignoring a `dry_run` would do
+    /// harm.
     fn read(head: &Parts, _: Bytes) -> Result<()> {
         match head.uri.query() {
             None | Some("") => Ok(()),
@@ -90,7 +92,8 @@ where
 }
 
 impl<T: DeserializeOwned> Json<T> {
-    /// Parses a request body, which has to be a JSON object with the content type `application/json`.
+    /// Parses a request body, which has to be a JSON object with the content type
+    /// `application/json`.
     fn from_body(head: &Parts, body: &[u8]) -> Result<Self> {
         let media_type = header_text(&head.headers, "content-type")
             .and_then(|content_type| content_type.split(';').next());

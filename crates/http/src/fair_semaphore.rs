@@ -1,6 +1,9 @@
-//! Semaphores with a per-user limit, for what requests wait for, such as the memory of large bodies.
+//! Semaphores with a per-user limit, for what requests wait for, such as the memory of large
+//! bodies.
 //!
-//! A request first waits until it is within its user's limit, and then in one queue with all others. The per-user limits leave enough for the largest request, and a user that holds nothing goes straight to that queue. So the requests of one user hold up no other.
+//! A request first waits until it is within its user's limit, and then in one queue with all
+//! others. The per-user limits leave enough for the largest request, and a user that holds nothing
+//! goes straight to that queue. So the requests of one user hold up no other.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +27,8 @@ pub(crate) struct FairPermit {
 }
 
 impl FairSemaphore {
-    /// A semaphore with the amount `total`, of which one request takes at most `largest_request`. No user gets so much that such a request of another would not fit.
+    /// A semaphore with the amount `total`, of which one request takes at most `largest_request`.
+    /// No user gets so much that such a request of another would not fit.
     pub fn new(total: usize, largest_request: usize) -> FairSemaphore {
         let semaphore = Semaphore::new(total).into();
         let per_user = ResourcePool::default();
@@ -37,7 +41,8 @@ impl FairSemaphore {
         }
     }
 
-    /// Waits until `amount` is available, both within the user's limit and in total, and reserves it. Without a user, only the total applies. Safe to cancel.
+    /// Waits until `amount` is available, both within the user's limit and in total, and reserves
+    /// it. Without a user, only the total applies. Safe to cancel.
     pub async fn acquire(&self, user: Option<&Arc<str>>, amount: u32) -> FairPermit {
         let mut acquired = FairPermit {
             permit: None,

@@ -43,7 +43,8 @@ pub fn document(additional_routes: &[Routes]) -> Value {
 }
 
 impl Operation<'_> {
-    /// Builds the OpenAPI operation of a route: its parameters, responses and security requirements.
+    /// Builds the OpenAPI operation of a route: its parameters, responses and security
+    /// requirements.
     fn describe(mut self, route: &Route) -> Value {
         for name in route
             .path

@@ -1,6 +1,9 @@
 //! Keeps other web pages in the user's browser away from the API.
 //!
-//! A page can send requests to loopback in two ways. It can name the address, and then the browser marks the request as cross-origin. Or it can point its own host name there (DNS rebinding), and then `Host` has that name. The second way carries no cookie, so it matters only to a broker without authentication.
+//! A page can send requests to loopback in two ways. It can name the address, and then the browser
+//! marks the request as cross-origin. Or it can point its own host name there (DNS rebinding), and
+//! then `Host` has that name. The second way carries no cookie, so it matters only to a broker
+//! without authentication.
 
 use std::net::IpAddr;
 

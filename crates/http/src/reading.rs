@@ -1,4 +1,5 @@
-//! Reads records from their leaders and filters them: once for a search, or without end for a stream.
+//! Reads records from their leaders and filters them: once for a search, or without end for a
+//! stream.
 
 pub(crate) mod cursor;
 pub mod decoding;

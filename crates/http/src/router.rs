@@ -1,7 +1,7 @@
 //! Takes a request to its handler. In order: origin, authentication, permission, body, handler.
 //!
-//! No body is read before the permission is checked. A change runs to its end even if the client goes away, so
-//! that it reaches the audit log.
+//! No body is read before the permission is checked. A change runs to its end even if the client
+//! goes away, so that it reaches the audit log.
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
     ("vary", "origin"),
 ];
 
-/// Builds the router: the API's routes, the console, and the routes that imitate other products' APIs. A standalone server, on a port of its own, has only the latter.
+/// Builds the router: the API's routes, the console, and the routes that imitate other products'
+/// APIs. A standalone server, on a port of its own, has only the latter.
 pub(crate) fn build_router(app: &Arc<AppState>, additions: &Additions) -> Router {
     let is_main_server = app.standalone_error_formatter.is_none();
     let mut router = Router::new();
@@ -101,7 +102,8 @@ pub(crate) fn build_router(app: &Arc<AppState>, additions: &Additions) -> Router
         .fallback(async move |uri: Uri| error_formatter(&app_for_path, &uri)(not_found))
 }
 
-/// The function that formats an error for this URI. The clients of the schema registry expect their own format.
+/// The function that formats an error for this URI. The clients of the schema registry expect their
+/// own format.
 fn error_formatter(app: &AppState, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
     let registry_formatter = app
@@ -113,7 +115,8 @@ fn error_formatter(app: &AppState, uri: &Uri) -> fn(Error) -> Response {
         .unwrap_or(Error::respond)
 }
 
-/// Handles any request: responds to a CORS preflight itself, and routes the rest. Adds the security, CORS and authentication headers, and counts the response for the metrics.
+/// Handles any request: responds to a CORS preflight itself, and routes the rest. Adds the
+/// security, CORS and authentication headers, and counts the response for the metrics.
 pub(crate) async fn handle_request(app: &AppState, router: Router, request: Request) -> Response {
     let allows_any_origin =
         origin::allows_any_origin(request.uri().path(), &app.config.path_prefix);
@@ -187,12 +190,15 @@ pub(crate) fn add_security_headers(response: &mut Response) {
     set_header(response, "cache-control", caching);
 }
 
-/// Serves one request of a route: checks the origin, authenticates, checks the permission, reads the body, and calls the handler. A
-/// change runs in a task of its own, so that it finishes even if the client leaves.
+/// Serves one request of a route: checks the origin, authenticates, checks the permission, reads
+/// the body, and calls the handler. A change runs in a task of its own, so that it finishes even if
+/// the client leaves.
 async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let authenticator = app.gateway.guard();
-    // A GET that needs no authentication skips the origin check, so that probes reach it under any host name. So does a route that needs an end user's token, because a browser adds none by itself.
+    // A GET that needs no authentication skips the origin check, so that probes reach it under any
+    // host name. So does a route that needs an end user's token, because a browser adds none by
+    // itself.
     let uses_token = matches!(
         route.access,
         RequiredAccess::EndUserToken(_) | RequiredAccess::EmailLink
@@ -235,7 +241,8 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
     let agent = Agent::new(app.gateway.clone(), caller, CLIENT_ID.into());
-    // These routes skip authentication, but still need the client certificate that the listener may require.
+    // These routes skip authentication, but still need the client certificate that the listener may
+    // require.
     if uses_token {
         authenticator
             .check_client_certificate(peer.connection)
@@ -280,7 +287,8 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         let app = call.app.clone();
         let _permits = (permit, body_memory);
         let outcome = call_handler(&route, call, body).await;
-        // The cached cluster statistics may be outdated now, and the next list should show the change.
+        // The cached cluster statistics may be outdated now, and the next list should show the
+        // change.
         app.gateway.stats_collector().record_change();
         let _ = sender.send(outcome);
     });
@@ -289,7 +297,8 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         .map_err(|_| internal("the request ended without an answer"))?
 }
 
-/// The last response on a connection whose user has reached the per-user limit. The rejection is logged and counted already.
+/// The last response on a connection whose user has reached the per-user limit. The rejection is
+/// logged and counted already.
 fn reject_connection(app: &AppState, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
@@ -309,13 +318,15 @@ async fn call_handler(route: &Route, call: Call, body: Bytes) -> Result<Response
     })?
 }
 
-/// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose reservation is returned with it.
+/// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose
+/// reservation is returned with it.
 async fn read_body(
     call: &Call,
     body: Body,
     bytes_max: usize,
 ) -> Result<(Bytes, Option<FairPermit>)> {
-    /// A body up to the default limit of a route is small enough to be read without reserving memory.
+    /// A body up to the default limit of a route is small enough to be read without reserving
+    /// memory.
     const UNRESERVED_BYTES_MAX: usize = BODY_BYTES_MAX;
 
     let too_large =

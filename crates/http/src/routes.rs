@@ -71,7 +71,8 @@ pub struct Route {
     pub body_bytes_max: usize,
     /// Whether it stores records, and so takes an `Idempotency-Key`.
     pub takes_idempotency_key: bool,
-    /// Whether it needs no line in the audit log and no new statistics, and so may be cancelled when its client disconnects.
+    /// Whether it needs no line in the audit log and no new statistics, and so may be cancelled
+    /// when its client disconnects.
     pub is_cancellable: bool,
     /// The media type, if the handler builds its own response.
     pub media_type: Option<&'static str>,
@@ -83,7 +84,8 @@ pub struct Route {
 
 /// Builds a route whose input and output are read, written and documented by their types.
 ///
-/// `method_and_path` is like `GET topics/{topic}`. A path without a leading slash is below `/api/v1/`.
+/// `method_and_path` is like `GET topics/{topic}`. A path without a leading slash is below
+/// `/api/v1/`.
 pub fn route<I: Input, O: Output, F>(
     method_and_path: &str,
     access: RequiredAccess,
@@ -107,7 +109,9 @@ where
 }
 
 impl Route {
-    /// A route whose handler reads its own input. `method_and_path` is like `GET topics/{topic}`, and its words make the OpenAPI operation id. A path without a leading slash is below `/api/v1/`.
+    /// A route whose handler reads its own input. `method_and_path` is like `GET topics/{topic}`,
+    /// and its words make the OpenAPI operation id. A path without a leading slash is below
+    /// `/api/v1/`.
     #[must_use]
     pub fn new(
         method_and_path: &str,
@@ -164,7 +168,8 @@ impl Route {
         }
     }
 
-    /// Marks a route that may be cancelled when its client disconnects; see [`Route::is_cancellable`].
+    /// Marks a route that may be cancelled when its client disconnects; see
+    /// [`Route::is_cancellable`].
     #[must_use]
     pub fn cancellable(self) -> Route {
         Route {
@@ -188,10 +193,12 @@ impl Route {
 pub struct Additions {
     /// Their routes.
     pub routes: Vec<Routes>,
-    /// Routes that imitate other products' APIs. The OpenAPI document leaves them out, because others document them.
+    /// Routes that imitate other products' APIs. The OpenAPI document leaves them out, because
+    /// others document them.
     pub compat_routes: Vec<Routes>,
     /// `None` in a build without the schema registry.
     pub registry: Option<&'static dyn SchemaRegistry>,
-    /// Set for a server that has only the `compat_routes`. The function formats errors as their clients expect.
+    /// Set for a server that has only the `compat_routes`. The function formats errors as their
+    /// clients expect.
     pub standalone_error_formatter: Option<fn(Error) -> Response>,
 }

@@ -43,7 +43,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates the HTTP front end without listeners, and starts the collection of the cluster's statistics. `open_files_max` is the process's limit on open files.
+    /// Creates the HTTP front end without listeners, and starts the collection of the cluster's
+    /// statistics. `open_files_max` is the process's limit on open files.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
         let routes = additions.routes.clone();
@@ -75,7 +76,8 @@ impl Server {
         }
     }
 
-    /// Accepts and serves the connections of a listener in a background task, within the limits on connections.
+    /// Accepts and serves the connections of a listener in a background task, within the limits on
+    /// connections.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
         let local_port = listener.local_address().map_or(0, |address| address.port());
         let server = self.clone();

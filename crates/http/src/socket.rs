@@ -50,12 +50,14 @@ impl ConnectionSlot {
         ConnectionSlot(Arc::new(Mutex::new(permit)))
     }
 
-    /// Counts the connection against its user's limit. Returns false if that is reached, and the connection has to end.
+    /// Counts the connection against its user's limit. Returns false if that is reached, and the
+    /// connection has to end.
     pub fn assign(&self, caller: &Caller) -> bool {
         self.0.lock().assign_user(caller)
     }
 
-    /// Counts the connection in `counts` instead. Returns false, and changes nothing, if their limit or that of `owner` is reached.
+    /// Counts the connection in `counts` instead. Returns false, and changes nothing, if their
+    /// limit or that of `owner` is reached.
     pub fn move_to(&self, counts: &Arc<ConnectionCounter>, owner: Option<Arc<str>>) -> bool {
         self.0.lock().move_to(counts, owner)
     }
@@ -88,7 +90,8 @@ impl Socket {
         }
     }
 
-    /// Passes the result of a write through. Fails it if the peer has read nothing for the write timeout, or if its unsent bytes hold memory that other connections need.
+    /// Passes the result of a write through. Fails it if the peer has read nothing for the write
+    /// timeout, or if its unsent bytes hold memory that other connections need.
     fn check_slow_peer<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -1,6 +1,8 @@
-//! The table of routes. A handler can only be reached through its row, and only with the permission there.
+//! The table of routes. A handler can only be reached through its row, and only with the permission
+//! there.
 //!
-//! Handlers check the names that are not in the path: those in a body, in a list, or in a dead letter.
+//! Handlers check the names that are not in the path: those in a body, in a list, or in a dead
+//! letter.
 
 use broker::access::Action;
 
@@ -11,7 +13,8 @@ use crate::api::{
 use crate::response::{BINARY, JSON};
 use crate::routes::{RequiredAccess, Route, Routes, route};
 
-/// The table of the API's routes, including `additional_routes` from protocols and applications. Each has its method and path, the permission that it needs, its handler and its summary.
+/// The table of the API's routes, including `additional_routes` from protocols and applications.
+/// Each has its method and path, the permission that it needs, its handler and its summary.
 #[rustfmt::skip]
 pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
     use Action::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};

@@ -1,6 +1,8 @@
-//! How the HTTP listeners respond while their node waits for its cluster: it lives, it is not ready, and why.
+//! How the HTTP listeners respond while their node waits for its cluster: it lives, it is not
+//! ready, and why.
 //!
-//! Users and permissions are in the metadata that the node waits for. So a node with authentication tells only the kind of problem and its fix here, and its log has the rest.
+//! Users and permissions are in the metadata that the node waits for. So a node with authentication
+//! tells only the kind of problem and its fix here, and its log has the rest.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,7 +30,8 @@ use crate::{origin, router, socket};
 /// The one metric that needs no cluster.
 const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
 
-/// Serves probes and health checks on a listener while the node waits for its cluster. Runs until the future is dropped, which ends its connections.
+/// Serves probes and health checks on a listener while the node waits for its cluster. Runs until
+/// the future is dropped, which ends its connections.
 pub async fn serve_waiting(node: &NodeInStartup, listener: &mut Listener, tls: Tls) -> Infallible {
     let serve = |stream, peer_address: SocketAddr, permit| {
         let serving = Box::pin(serve_connection(
@@ -43,7 +46,8 @@ pub async fn serve_waiting(node: &NodeInStartup, listener: &mut Listener, tls: T
     listeners::accept_loop(listener, &socket::connection_counts(), None, serve).await
 }
 
-/// Serves one connection, with a single request, while the node waits for its cluster. `None` if the TLS handshake or the connection fails.
+/// Serves one connection, with a single request, while the node waits for its cluster. `None` if
+/// the TLS handshake or the connection fails.
 async fn serve_connection(
     node: NodeInStartup,
     stream: Stream,
@@ -74,7 +78,8 @@ async fn serve_connection(
         .ok()
 }
 
-/// Responds to a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
+/// Responds to a request while the node waits for its cluster. The liveness probe, metrics and
+/// health work, and all else gets 503.
 fn respond_while_waiting(node: &NodeInStartup, path: &str, headers: &HeaderMap) -> Response {
     let config = node.config().http();
     let mut problems = node.health().problems;

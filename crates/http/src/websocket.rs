@@ -1,6 +1,7 @@
 //! Sends texts over a WebSocket.
 //!
-//! The library's buffer keeps the size of the largest frame. So a long text goes in fragments, which axum's socket cannot send.
+//! The library's buffer keeps the size of the largest frame. So a long text goes in fragments,
+//! which axum's socket cannot send.
 
 use std::sync::Arc;
 
@@ -47,7 +48,8 @@ impl ValidatedUpgrade {
             return Ok(None);
         }
 
-        // axum's extractor only validates the request. It removes the upgrade, so that is cloned first.
+        // axum's extractor only validates the request. It removes the upgrade, so that is cloned
+        // first.
         let on_upgrade = head.extensions.get::<OnUpgrade>().cloned();
         drop(
             WebSocketUpgrade::from_request_parts(head, &())
@@ -67,7 +69,9 @@ impl ValidatedUpgrade {
         }))
     }
 
-    /// Returns the response that opens the WebSocket, and spawns a task that sends `texts` over it and closes it after the last. A text counts against the node's memory budget until it is sent.
+    /// Returns the response that opens the WebSocket, and spawns a task that sends `texts` over it
+    /// and closes it after the last. A text counts against the node's memory budget until it is
+    /// sent.
     pub fn send_texts(self, texts: BoxStream<'static, String>) -> Response {
         let ValidatedUpgrade {
             app,

@@ -39,7 +39,8 @@ impl Actor for Account {
 }
 
 #[tokio::main]
-/// Opens the bus that the arguments choose, and declares an actor, a timed push and stored events on it. Then serves them, and uses them once as a client.
+/// Opens the bus that the arguments choose, and declares an actor, a timed push and stored events
+/// on it. Then serves them, and uses them once as a client.
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments = Vec::from_iter(std::env::args().skip(1));
     let bus = match &arguments[..] {
@@ -84,7 +85,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Uses each kind of service once: calls an account's actor, receives three timed pushes, and stores and receives an event.
+/// Uses each kind of service once: calls an account's actor, receives three timed pushes, and
+/// stores and receives an event.
 async fn be_a_customer(bus: &Bus) -> Result<(), Error> {
     let ada = bus.actor::<Account>("ada");
     println!("ada has {}", ada.call(&Order::Deposit(10)).await?);

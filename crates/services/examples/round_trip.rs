@@ -1,7 +1,8 @@
-//! Measures the round trip of a request without a broker: `cargo run --release -p walser-services --example round_trip`.
+//! Measures the round trip of a request without a broker:
+//! `cargo run --release -p walser-services --example round_trip`.
 //!
-//! One request is under way at a time, with 16 bytes each way. Each process has one thread. For the sockets, the program
-//! starts itself again as the hub and the worker.
+//! One request is under way at a time, with 16 bytes each way. Each process has one thread. For the
+//! sockets, the program starts itself again as the hub and the worker.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
@@ -13,7 +14,8 @@ use walser_services::{Bus, Service};
 const WARM_UP: usize = 2_000;
 const REQUESTS: usize = 50_000;
 
-/// Measures requests within one process, and then to a child process over a Unix socket and over TCP. With an address as its argument, the program is that child.
+/// Measures requests within one process, and then to a child process over a Unix socket and over
+/// TCP. With an address as its argument, the program is that child.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     if let Some(address) = std::env::args().nth(1) {
@@ -53,7 +55,8 @@ async fn echo(bus: &Bus) -> Result<Service, walser_services::Error> {
     bus.serve("echo", async |text: String, _| Ok(text)).await
 }
 
-/// Runs the child process: prints the address at which it listens, and serves echo requests until its standard input ends.
+/// Runs the child process: prints the address at which it listens, and serves echo requests until
+/// its standard input ends.
 async fn work(address: &str) -> Result<(), Box<dyn Error>> {
     let bus = Bus::listen(address).await?;
     let _echo = echo(&bus).await?;
@@ -63,7 +66,8 @@ async fn work(address: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Sends echo requests over `bus`, one at a time, and prints their median and 99th percentile latency. `link` labels the line.
+/// Sends echo requests over `bus`, one at a time, and prints their median and 99th percentile
+/// latency. `link` labels the line.
 async fn measure(link: &str, bus: &Bus) -> Result<(), Box<dyn Error>> {
     let clock = Env::system().clock;
     let bus = bus.clone();

@@ -22,7 +22,8 @@ use crate::options::{Options, cannot_open};
 
 /// A connection to a hub or a broker. It reconnects and subscribes again by itself.
 ///
-/// Clones share the connection. It ends with [`Bus::close`], or when the last clone, subscription and service is dropped.
+/// Clones share the connection. It ends with [`Bus::close`], or when the last clone, subscription
+/// and service is dropped.
 #[derive(Clone)]
 pub struct Bus {
     link: Arc<SharedConnection>,
@@ -53,7 +54,8 @@ impl Bus {
         Options::default().connect(addresses).await
     }
 
-    /// Connects to `server`, which is a broker or an in-process NATS server. Returns once the server has accepted the subscription for replies.
+    /// Connects to `server`, which is a broker or an in-process NATS server. Returns once the
+    /// server has accepted the subscription for replies.
     pub(crate) async fn open(env: Env, options: Options, server: Server) -> Result<Bus, Error> {
         let dialer = Dialer::new(env.clone(), options.clone(), server.clone());
         let (client, task) = Client::start(env, dialer).await?;
@@ -68,12 +70,14 @@ impl Bus {
             link: Arc::new(link),
             timeout: TIMEOUT,
         };
-        // The flush makes sure that all nodes know the reply subscription before the first request is sent.
+        // The flush makes sure that all nodes know the reply subscription before the first request
+        // is sent.
         bus.flush().await?;
         Ok(bus)
     }
 
-    /// Opens a second connection to the same hub or broker. It is a session and a worker of its own.
+    /// Opens a second connection to the same hub or broker. It is a session and a worker of its
+    /// own.
     pub async fn connect_again(&self) -> Result<Bus, Error> {
         let server = self
             .link
@@ -93,7 +97,8 @@ impl Bus {
         self.link.address.as_deref()
     }
 
-    /// A handle to this connection with another limit on how long an operation waits. The default is 10 seconds.
+    /// A handle to this connection with another limit on how long an operation waits. The default
+    /// is 10 seconds.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Bus {
         Bus {
@@ -102,7 +107,8 @@ impl Bus {
         }
     }
 
-    /// Sends a message to all subscribers of a subject, and to one member of each queue group. It arrives at most once.
+    /// Sends a message to all subscribers of a subject, and to one member of each queue group. It
+    /// arrives at most once.
     ///
     /// This waits only while the connection is down or full.
     pub async fn publish(
@@ -123,12 +129,14 @@ impl Bus {
             .await
     }
 
-    /// Waits until the server has all that was sent so far. Fails if it has refused a message since the last flush.
+    /// Waits until the server has all that was sent so far. Fails if it has refused a message since
+    /// the last flush.
     pub async fn flush(&self) -> Result<(), Error> {
         self.client().flush(self.timeout).await
     }
 
-    /// Flushes the unsent messages, and ends the connection for all clones of this bus. An in-process server (hub) stops when its last bus is closed.
+    /// Flushes the unsent messages, and ends the connection for all clones of this bus. An
+    /// in-process server (hub) stops when its last bus is closed.
     pub async fn close(&self) {
         if self.client().is_connected() {
             let _ = self.flush().await;
@@ -176,7 +184,9 @@ impl Options {
         Bus::open(env, self, Server::Hub(hub)).await
     }
 
-    /// Starts a hub, which is a NATS server inside this process, and connects to it. The hub also accepts other processes, at `HOST:PORT` or `unix:PATH`. Fails if these options have credentials or TLS, which a hub does not support.
+    /// Starts a hub, which is a NATS server inside this process, and connects to it. The hub also
+    /// accepts other processes, at `HOST:PORT` or `unix:PATH`. Fails if these options have
+    /// credentials or TLS, which a hub does not support.
     pub async fn listen(self, address: &str) -> Result<Bus, Error> {
         let env = Env::system();
         if self.has_tls_or_credentials() {
@@ -196,7 +206,8 @@ impl Options {
         Bus::open(env, self, Server::Hub(Arc::new(hub))).await
     }
 
-    /// Connects to a broker, or to a hub (the NATS server inside another process), at `HOST:PORT` or `unix:PATH`. Commas separate several addresses.
+    /// Connects to a broker, or to a hub (the NATS server inside another process), at `HOST:PORT`
+    /// or `unix:PATH`. Commas separate several addresses.
     pub async fn connect(self, addresses: &str) -> Result<Bus, Error> {
         let env = Env::system();
         #[cfg(feature = "tls")]

@@ -1,4 +1,5 @@
-//! The client's side of NATS: sends messages, and keeps the requests and subscriptions that wait for some.
+//! The client's side of NATS: sends messages, and keeps the requests and subscriptions that wait
+//! for some.
 //!
 //! One lock guards the [`ClientState`]. It is taken before the lock of a send buffer.
 //!
@@ -93,7 +94,8 @@ impl Client {
         self.state.lock().send_buffer.is_some()
     }
 
-    /// Queues a NATS message for sending, without waiting for a confirmation. `timeout` limits the wait for a connection with space in its send buffer.
+    /// Queues a NATS message for sending, without waiting for a confirmation. `timeout` limits the
+    /// wait for a connection with space in its send buffer.
     pub(crate) async fn publish(
         &self,
         message: Message<'_>,
@@ -156,7 +158,8 @@ impl Client {
         await_response(timeout, done).await
     }
 
-    /// Closes the client for good. Ends all subscriptions and the connection, and wakes the senders that wait for a connection.
+    /// Closes the client for good. Ends all subscriptions and the connection, and wakes the senders
+    /// that wait for a connection.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -171,7 +174,8 @@ impl Client {
         self.connection_changed.notify_waiters();
     }
 
-    /// Runs `write` under the client's lock, once there is a connection whose send buffer is not full. Fails if that takes longer than `max_wait`.
+    /// Runs `write` under the client's lock, once there is a connection whose send buffer is not
+    /// full. Fails if that takes longer than `max_wait`.
     async fn write_when_ready<T>(
         &self,
         max_wait: Duration,
@@ -222,7 +226,8 @@ impl ClientState {
         Ok(())
     }
 
-    /// Sends a NATS `PING`, and returns a receiver that resolves at its `PONG`. `sid` names a subscription that was sent just before, so that an error for it fails this ping.
+    /// Sends a NATS `PING`, and returns a receiver that resolves at its `PONG`. `sid` names a
+    /// subscription that was sent just before, so that an error for it fails this ping.
     fn ping(
         &mut self,
         send_buffer: &SendBuffer,
@@ -250,7 +255,8 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-/// Waits for the server's response. The end of a connection drops the sender, which leaves the outcome unknown.
+/// Waits for the server's response. The end of a connection drops the sender, which leaves the
+/// outcome unknown.
 async fn await_response<T>(
     max_wait: Duration,
     response: oneshot::Receiver<Result<T, Error>>,

@@ -70,7 +70,8 @@ impl Error {
         matches!(self, Error::Timeout | Error::Unknown(_))
     }
 
-    /// Fails if the NATS headers of a reply or a push report an error. The broker uses the code 503 for a call that did not run, and 504 for one with an unknown outcome.
+    /// Fails if the NATS headers of a reply or a push report an error. The broker uses the code 503
+    /// for a call that did not run, and 504 for one with an unknown outcome.
     pub(crate) fn check_headers(header_block: &[u8]) -> Result<(), Error> {
         if headers::is_no_responders(header_block) {
             return Err(Error::NoResponders(
@@ -91,7 +92,8 @@ impl Error {
     }
 }
 
-/// A worker's answer that is no result. It travels as `Nats-Service-Error-Code` and `Nats-Service-Error`.
+/// A worker's answer that is no result. It travels as `Nats-Service-Error-Code` and
+/// `Nats-Service-Error`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text} ({code})")]
 pub struct Failure {

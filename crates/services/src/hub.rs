@@ -1,6 +1,7 @@
 //! The server for programs without a broker: its tasks, and its sockets.
 //!
-//! It gives subjects the meanings that they have in the broker, and keeps everything in memory. One lock guards the [`HubState`]; it is taken before the lock of a send buffer.
+//! It gives subjects the meanings that they have in the broker, and keeps everything in memory. One
+//! lock guards the [`HubState`]; it is taken before the lock of a send buffer.
 //!
 //! Deliberately absent: logins, permissions, TLS, storage, and other nodes.
 
@@ -64,7 +65,8 @@ impl Hub {
         }
     }
 
-    /// Lets the hub, the in-process NATS server, accept connections at `HOST:PORT` or `unix:PATH`. `scope` says whether the host must be a loopback address.
+    /// Lets the hub, the in-process NATS server, accept connections at `HOST:PORT` or `unix:PATH`.
+    /// `scope` says whether the host must be a loopback address.
     pub(crate) async fn listen(&mut self, address: &str, scope: ListenScope) -> io::Result<()> {
         let net = &self.shared.env.net;
         let (socket, address) = match address.strip_prefix("unix:") {
@@ -107,7 +109,8 @@ impl Hub {
         Stream::Simulated(client_end)
     }
 
-    /// Stops the hub, the in-process NATS server. Its connections first get the timeout `STALL` to send their remaining output. Returns once its address is free.
+    /// Stops the hub, the in-process NATS server. Its connections first get the timeout `STALL` to
+    /// send their remaining output. Returns once its address is free.
     pub(crate) async fn stop(self) {
         let all_closed = async {
             // `close_all` returns true once no connection is left.
@@ -121,7 +124,8 @@ impl Hub {
 }
 
 impl HubShared {
-    /// Accepts connections without end, and serves each in its own task. Those beyond `CONNECTIONS_MAX` are closed at once.
+    /// Accepts connections without end, and serves each in its own task. Those beyond
+    /// `CONNECTIONS_MAX` are closed at once.
     async fn accept_loop(self: Arc<HubShared>, mut socket: Socket) {
         let mut connections = JoinSet::new();
         loop {

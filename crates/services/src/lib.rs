@@ -1,7 +1,8 @@
 //! Typed services and actors over messages. `docs/guide/services-rust.md` is the manual.
 //!
-//! A program opens a [`Bus`]: in its own process, to another process, or to a broker. All else is the same on each of
-//! these links, because a bus always speaks NATS. Without a broker, a hub inside one of the programs is the server.
+//! A program opens a [`Bus`]: in its own process, to another process, or to a broker. All else is
+//! the same on each of these links, because a bus always speaks NATS. Without a broker, a hub
+//! inside one of the programs is the server.
 //!
 //! ```text
 //! let bus = Bus::in_process().await?;
@@ -9,7 +10,8 @@
 //! let greeting: String = bus.request("greet", "ada").await?;
 //! ```
 //!
-//! Payloads are JSON, so that clients in other languages can take either side. The library needs a tokio runtime.
+//! Payloads are JSON, so that clients in other languages can take either side. The library needs a
+//! tokio runtime.
 //!
 //! Deliberately absent: storage and failover without a broker, and payloads that are not JSON.
 

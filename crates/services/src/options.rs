@@ -33,7 +33,8 @@ impl Options {
         }
     }
 
-    /// Connects only with TLS. It trusts the authorities in a PEM file, or else those of the operating system.
+    /// Connects only with TLS. It trusts the authorities in a PEM file, or else those of the
+    /// operating system.
     #[cfg(feature = "tls")]
     pub fn tls(self, authorities: Option<&std::path::Path>) -> Options {
         let trust = authorities
@@ -47,7 +48,8 @@ impl Options {
         }
     }
 
-    /// Names the queue group of this program's services and actors. It is `q` otherwise, as in other NATS clients.
+    /// Names the queue group of this program's services and actors. It is `q` otherwise, as in
+    /// other NATS clients.
     pub fn group(self, name: &str) -> Options {
         Options {
             group: Some(name.to_owned()),
@@ -55,8 +57,8 @@ impl Options {
         }
     }
 
-    /// Lets [`Options::listen`] take an address that other machines can reach. A hub has no login and no TLS, so
-    /// any client can read and call everything.
+    /// Lets [`Options::listen`] take an address that other machines can reach. A hub has no login
+    /// and no TLS, so any client can read and call everything.
     pub fn listen_anywhere(self) -> Options {
         Options {
             listens_anywhere: true,

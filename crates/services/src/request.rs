@@ -22,7 +22,8 @@ use crate::subscription::Place;
 use crate::wire::DECLARE_SUBJECT;
 
 impl Bus {
-    /// Calls a service, and waits for its reply. The call is sent once, and a reply after the timeout is dropped.
+    /// Calls a service, and waits for its reply. The call is sent once, and a reply after the
+    /// timeout is dropped.
     pub async fn request<R: DeserializeOwned>(
         &self,
         subject: &str,
@@ -36,7 +37,8 @@ impl Bus {
         .await
     }
 
-    /// Sends a request and returns its reply. Meanwhile, `callback` handles the requests that the worker sends back with [`Caller::call_back`](crate::Caller::call_back).
+    /// Sends a request and returns its reply. Meanwhile, `callback` handles the requests that the
+    /// worker sends back with [`Caller::call_back`](crate::Caller::call_back).
     pub async fn request_with_callback<R, Q, A, F>(
         &self,
         subject: &str,
@@ -74,7 +76,8 @@ impl Bus {
         }
     }
 
-    /// Publishes an event on a subject that is declared with [`Mode::Bound`], and waits until it is stored.
+    /// Publishes an event on a subject that is declared with [`Mode::Bound`], and waits until it is
+    /// stored.
     ///
     /// It is repeated under one id until the timeout, and stored once.
     pub async fn store(
@@ -88,12 +91,15 @@ impl Bus {
 
     /// Gives the subjects of a pattern a meaning: actors, timed pushes, or stored events.
     ///
-    /// A broker asks for the permission `alter` on the cluster, unless it has this very declaration already.
+    /// A broker asks for the permission `alter` on the cluster, unless it has this very declaration
+    /// already.
     pub async fn declare(&self, pattern: &str, mode: Mode) -> Result<(), Error> {
         self.request(DECLARE_SUBJECT, &(pattern, mode)).await
     }
 
-    /// Sends a request with the message id `id`, by which the broker drops duplicates. Retries with backoff until it has a reply, or until the bus's timeout. That is capped at `REPEATS`, because the broker forgets old ids.
+    /// Sends a request with the message id `id`, by which the broker drops duplicates. Retries with
+    /// backoff until it has a reply, or until the bus's timeout. That is capped at `REPEATS`,
+    /// because the broker forgets old ids.
     pub(crate) async fn request_with_retries<R: DeserializeOwned>(
         &self,
         subject: &str,
@@ -116,7 +122,8 @@ impl Bus {
                 Err(error) => error,
             };
 
-            // Once an attempt may have run, the final error must say so, even if later attempts surely did not run.
+            // Once an attempt may have run, the final error must say so, even if later attempts
+            // surely did not run.
             if error.is_outcome_unknown() {
                 unknown_outcome = Some(error.clone());
             }
@@ -130,7 +137,8 @@ impl Bus {
         }
     }
 
-    /// Sends a NATS request with `header_block` and the task's call chain, which detects actors that would wait for themselves. Decodes the reply's JSON or its error.
+    /// Sends a NATS request with `header_block` and the task's call chain, which detects actors
+    /// that would wait for themselves. Decodes the reply's JSON or its error.
     async fn request_once<R: DeserializeOwned>(
         &self,
         subject: &str,

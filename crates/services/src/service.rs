@@ -44,9 +44,11 @@ pub struct Caller {
 }
 
 impl Bus {
-    /// Handles the NATS requests on `filter` with `handler`, many at once. Programs that serve the same filter form a queue group, and share the requests.
+    /// Handles the NATS requests on `filter` with `handler`, many at once. Programs that serve the
+    /// same filter form a queue group, and share the requests.
     ///
-    /// On a pattern that is declared with [`Mode::Timed`](crate::Mode::Timed), each tick is a call with `()`.
+    /// On a pattern that is declared with [`Mode::Timed`](crate::Mode::Timed), each tick is a call
+    /// with `()`.
     pub async fn serve<Q, R, F>(
         &self,
         filter: &str,
@@ -140,12 +142,14 @@ impl Caller {
         &self.bus
     }
 
-    /// Sends a request back to the caller of the current call, and returns its reply. The caller has to use [`Bus::request_with_callback`].
+    /// Sends a request back to the caller of the current call, and returns its reply. The caller
+    /// has to use [`Bus::request_with_callback`].
     pub async fn call_back<R: DeserializeOwned>(
         &self,
         value: &(impl Serialize + ?Sized),
     ) -> Result<R, Error> {
-        // Only an inbox is accepted. Any other subject would let a caller send requests with the worker's permissions.
+        // Only an inbox is accepted. Any other subject would let a caller send requests with the
+        // worker's permissions.
         let inbox = headers::get(&self.headers, headers::CALLBACK);
         match inbox.filter(|subject| subject.starts_with(subjects::INBOX_PREFIX)) {
             Some(inbox) => self.bus.request(inbox, value).await,

@@ -49,7 +49,8 @@ impl Bus {
         })
     }
 
-    /// Shares the messages of a filter with the other members of a queue group. Each goes to one member.
+    /// Shares the messages of a filter with the other members of a queue group. Each goes to one
+    /// member.
     pub async fn subscribe_in_group<T>(
         &self,
         filter: &str,
@@ -65,8 +66,8 @@ impl Bus {
 impl<T: DeserializeOwned> Subscription<T> {
     /// Waits for the next message. Nothing is lost if the future is dropped.
     ///
-    /// The subscription goes on after an error: a payload of another type, a timed push that has failed, or a gap
-    /// ([`Error::Lagged`]). Only [`Error::Denied`] and [`Error::Closed`] end it.
+    /// The subscription goes on after an error: a payload of another type, a timed push that has
+    /// failed, or a gap ([`Error::Lagged`]). Only [`Error::Denied`] and [`Error::Closed`] end it.
     pub async fn next(&mut self) -> Result<Message<T>, Error> {
         loop {
             match self.feed.next().await.ok_or(Error::Closed)? {

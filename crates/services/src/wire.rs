@@ -1,7 +1,8 @@
 //! Moves the bytes of one connection, for the client and for the hub.
 //!
-//! Any task writes into the [`SendBuffer`], and never waits for the socket. The connection's task sends all that has
-//! gathered there in one write. It also reads, and ends the connection if the other side is too slow or silent.
+//! Any task writes into the [`SendBuffer`], and never waits for the socket. The connection's task
+//! sends all that has gathered there in one write. It also reads, and ends the connection if the
+//! other side is too slow or silent.
 
 use std::io;
 use std::pin::pin;
@@ -65,7 +66,8 @@ struct Pending {
 }
 
 impl SendBuffer {
-    /// Appends whole NATS operations to the connection's unsent bytes, unless it is closed. If the peer has fallen too far behind, drops them all and closes the connection.
+    /// Appends whole NATS operations to the connection's unsent bytes, unless it is closed. If the
+    /// peer has fallen too far behind, drops them all and closes the connection.
     pub(crate) fn put(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut pending = self.pending.lock();
         if pending.is_closed {
@@ -111,7 +113,8 @@ impl SendBuffer {
         }
     }
 
-    /// Writes the buffered bytes to the socket as they come, until the buffer is closed. Fails if a write or a flush exceeds the timeout `STALL`.
+    /// Writes the buffered bytes to the socket as they come, until the buffer is closed. Fails if a
+    /// write or a flush exceeds the timeout `STALL`.
     async fn write_loop(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), CloseReason> {
         let mut bytes = Vec::new();
         loop {
@@ -147,7 +150,9 @@ impl SendBuffer {
     }
 }
 
-/// Runs a NATS connection: passes incoming operations to `handler`, writes `send_buffer` to the socket, and pings a silent peer. Returns why the connection has ended. `unread` has the bytes that the handshake has read ahead.
+/// Runs a NATS connection: passes incoming operations to `handler`, writes `send_buffer` to the
+/// socket, and pings a silent peer. Returns why the connection has ended. `unread` has the bytes
+/// that the handshake has read ahead.
 pub(crate) async fn run_connection<S: ProtocolHandler>(
     stream: Stream,
     mut unread: BytesMut,
@@ -180,7 +185,8 @@ pub(crate) async fn run_connection<S: ProtocolHandler>(
     reason
 }
 
-/// Reads NATS operations and passes each to `handle`, until that returns a value. `unread` buffers the bytes that are not parsed yet.
+/// Reads NATS operations and passes each to `handle`, until that returns a value. `unread` buffers
+/// the bytes that are not parsed yet.
 pub(crate) async fn read_until<T>(
     reader: &mut (impl AsyncRead + Unpin),
     unread: &mut BytesMut,
@@ -209,7 +215,8 @@ pub(crate) async fn read_until<T>(
     }
 }
 
-/// Pings a connection while its peer is silent. Returns once `PINGS_MAX` pings have had no response. The reading side resets `silent_intervals` to 0 whenever something arrives.
+/// Pings a connection while its peer is silent. Returns once `PINGS_MAX` pings have had no
+/// response. The reading side resets `silent_intervals` to 0 whenever something arrives.
 async fn ping_until_dead(silent_intervals: &AtomicU8, handler: &impl ProtocolHandler) {
     loop {
         sleep(PING_INTERVAL).await;
@@ -221,5 +228,6 @@ async fn ping_until_dead(silent_intervals: &AtomicU8, handler: &impl ProtocolHan
     }
 }
 
-/// A request on this subject declares a service. Its payload is the JSON of a pattern and a [`Mode`].
+/// A request on this subject declares a service. Its payload is the JSON of a pattern and a
+/// [`Mode`].
 pub(crate) const DECLARE_SUBJECT: &str = "$WALSER.DECLARE";

@@ -1,4 +1,5 @@
-//! Starts a broker inside this program, and serves until you press Enter: `cargo run --example embedded [FOLDER]`.
+//! Starts a broker inside this program, and serves until you press Enter:
+//! `cargo run --example embedded [FOLDER]`.
 
 use walser::{Options, StartError};
 

@@ -1,7 +1,8 @@
 //! The definition of the command line. Parsing, `--help`, completions, man pages and the page
 //! `docs/guide/cli.md` all come from it.
 //!
-//! [`top_level`] lists the commands. This module has their arguments, except those of the protocols, which are beside their verbs.
+//! [`top_level`] lists the commands. This module has their arguments, except those of the
+//! protocols, which are beside their verbs.
 
 mod access;
 pub(crate) mod backup;
@@ -72,17 +73,20 @@ pub(crate) use values::{
 
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {
-    /// The data directory; created if missing. The default is ./walser-data, or ./walser-quickstart if ./walser-data cannot be
-    /// used. With several nodes, the default is ./walser-cluster.
+    /// The data directory; created if missing. The default is ./walser-data, or ./walser-quickstart
+    /// if ./walser-data cannot be used. With several nodes, the default is ./walser-cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is taken.
+    /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is
+    /// taken.
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// How many records to send with one node. With several nodes, records are sent for a fixed time instead.
+    /// How many records to send with one node. With several nodes, records are sent for a fixed
+    /// time instead.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
-    /// How many nodes to start. With several nodes, one node is killed while records are written, to show that no record is lost.
+    /// How many nodes to start. With several nodes, one node is killed while records are written,
+    /// to show that no record is lost.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(crate) nodes: u8,
     /// Stop after the demonstration.
@@ -100,12 +104,13 @@ pub(crate) struct StartArgs {
         hide_env_values = true
     )]
     pub(crate) config: Option<PathBuf>,
-    /// The data directory, created if missing; the same as --set log.dirs=DIR. For several disks, list one directory for each disk,
-    /// separated by commas.
+    /// The data directory, created if missing; the same as --set log.dirs=DIR. For several disks,
+    /// list one directory for each disk, separated by commas.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The address to listen on. On any address other than loopback, the broker requires TLS and authentication. The first start on
-    /// such an address creates a certificate authority (CA) and the user admin.
+    /// The address to listen on. On any address other than loopback, the broker requires TLS and
+    /// authentication. The first start on such an address creates a certificate authority (CA) and
+    /// the user admin.
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) listen: Option<String>,
     /// Require TLS and authentication on loopback too.
@@ -114,24 +119,27 @@ pub(crate) struct StartArgs {
     /// The port to listen on; 0 picks a free one. The host stays as configured.
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
-    /// Nodes of the cluster to join, separated by commas; one reachable node is enough. All nodes can use the same list. Without
-    /// --join, the node forms its own cluster, which other nodes can join. If the cluster has its own certificate authority (CA),
-    /// pass the token that 'walser cluster token' prints.
+    /// Nodes of the cluster to join, separated by commas; one reachable node is enough. All nodes
+    /// can use the same list. Without --join, the node forms its own cluster, which other nodes can
+    /// join. If the cluster has its own certificate authority (CA), pass the token that 'walser
+    /// cluster token' prints.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
-    /// Protocols to serve on the host of the Kafka listener, with the same security: amqp, mqtt, nats, stomp, rocketmq-remoting,
-    /// rocketmq, http. 'all' enables every protocol that is off by default, and leaves rocketmq and http on loopback.
+    /// Protocols to serve on the host of the Kafka listener, with the same security: amqp, mqtt,
+    /// nats, stomp, rocketmq-remoting, rocketmq, http. 'all' enables every protocol that is off by
+    /// default, and leaves rocketmq and http on loopback.
     #[arg(long, value_name = "LIST")]
     pub(crate) protocols: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Run without TLS, authentication and ACLs at the --listen address, even if the cluster was secured. Listeners defined in the
-    /// settings keep their security protocol. Also sets allow.insecure.listeners.
+    /// Run without TLS, authentication and ACLs at the --listen address, even if the cluster was
+    /// secured. Listeners defined in the settings keep their security protocol. Also sets
+    /// allow.insecure.listeners.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Create this file when the node is removed from its cluster, and refuse to start while it exists. This keeps a removed node
-    /// from rejoining when a supervisor restarts it.
+    /// Create this file when the node is removed from its cluster, and refuse to start while it
+    /// exists. This keeps a removed node from rejoining when a supervisor restarts it.
     #[arg(long, value_name = "FILE")]
     pub(crate) removal_marker: Option<PathBuf>,
 }

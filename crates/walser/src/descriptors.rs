@@ -1,11 +1,12 @@
 //! Raises the limit on open files and sockets.
 //!
-//! The soft limit is usually 1024, for the sake of programs that use `select`. Walser does not, so it raises
-//! the limit as far as this user may.
+//! The soft limit is usually 1024, for the sake of programs that use `select`. Walser does not, so
+//! it raises the limit as far as this user may.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit on open files to the hard limit, and logs whether that is enough for `max_connections`.
+/// Raises the soft limit on open files to the hard limit, and logs whether that is enough for
+/// `max_connections`.
 pub(crate) fn raise_open_file_limit(max_connections: usize) {
     let before = getrlimit(Resource::Nofile);
     let set_soft_limit = |current| {
@@ -17,7 +18,8 @@ pub(crate) fn raise_open_file_limit(max_connections: usize) {
             },
         )
     };
-    // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel. This is the second attempt for that case.
+    // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel. This is the
+    // second attempt for that case.
     let fallback = before.current.max(Some(10_240));
     if before.current != before.maximum
         && let Err(error) = set_soft_limit(before.maximum).or_else(|_| set_soft_limit(fallback))

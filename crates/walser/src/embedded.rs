@@ -73,7 +73,8 @@ impl Drop for TempDir {
 }
 
 impl Options {
-    /// Keeps the data in a directory, which is created if it is missing. The next start there has all records.
+    /// Keeps the data in a directory, which is created if it is missing. The next start there has
+    /// all records.
     pub fn in_folder(folder: impl Into<PathBuf>) -> Options {
         Options {
             data_dir: Some(folder.into()),
@@ -137,7 +138,8 @@ impl Options {
         }
     }
 
-    /// Builds the broker's configuration: `data_dir` as the data directory and free ports on loopback, overridden by the caller's settings.
+    /// Builds the broker's configuration: `data_dir` as the data directory and free ports on
+    /// loopback, overridden by the caller's settings.
     fn build_config(&self, data_dir: &str) -> Result<BrokerConfig, StartError> {
         // `log.dirs` is a comma-separated list.
         if data_dir.contains(',') {
@@ -201,37 +203,43 @@ impl Broker {
         self.addresses.rocketmq
     }
 
-    /// The name server for RocketMQ's classic clients. `None` unless `rocketmq.remoting.listeners` or `protocols` switches it on.
+    /// The name server for RocketMQ's classic clients. `None` unless `rocketmq.remoting.listeners`
+    /// or `protocols` switches it on.
     #[must_use]
     pub fn rocketmq_remoting(&self) -> Option<SocketAddr> {
         self.addresses.rocketmq_remoting
     }
 
-    /// The endpoint for MQTT clients. `None` unless `mqtt.listeners` or `protocols` switches MQTT on.
+    /// The endpoint for MQTT clients. `None` unless `mqtt.listeners` or `protocols` switches MQTT
+    /// on.
     #[must_use]
     pub fn mqtt(&self) -> Option<SocketAddr> {
         self.addresses.mqtt
     }
 
-    /// The endpoint for AMQP clients. `None` unless `amqp.listeners` or `protocols` switches AMQP on.
+    /// The endpoint for AMQP clients. `None` unless `amqp.listeners` or `protocols` switches AMQP
+    /// on.
     #[must_use]
     pub fn amqp(&self) -> Option<SocketAddr> {
         self.addresses.amqp
     }
 
-    /// The endpoint for STOMP clients. `None` unless `stomp.listeners` or `protocols` switches STOMP on.
+    /// The endpoint for STOMP clients. `None` unless `stomp.listeners` or `protocols` switches
+    /// STOMP on.
     #[must_use]
     pub fn stomp(&self) -> Option<SocketAddr> {
         self.addresses.stomp
     }
 
-    /// The endpoint for NATS clients. `None` unless `nats.listeners` or `protocols` switches NATS on.
+    /// The endpoint for NATS clients. `None` unless `nats.listeners` or `protocols` switches NATS
+    /// on.
     #[must_use]
     pub fn nats(&self) -> Option<SocketAddr> {
         self.addresses.nats
     }
 
-    /// Stops the broker cleanly, and blocks until its data directory is free. Fails if the broker had ended by itself, as after a failure of its disk.
+    /// Stops the broker cleanly, and blocks until its data directory is free. Fails if the broker
+    /// had ended by itself, as after a failure of its disk.
     pub fn stop(mut self) -> Result<(), StartError> {
         self.stop_and_join()
     }
@@ -249,7 +257,9 @@ impl Drop for Broker {
     }
 }
 
-/// Runs a broker on a new runtime, until the sender of `stop_receiver` is dropped, the broker fails, or it is removed from its cluster. Sends its addresses to `ready_sender` once clients can connect. The start waits up to `cluster_wait` for other nodes.
+/// Runs a broker on a new runtime, until the sender of `stop_receiver` is dropped, the broker
+/// fails, or it is removed from its cluster. Sends its addresses to `ready_sender` once clients can
+/// connect. The start waits up to `cluster_wait` for other nodes.
 fn run_broker(
     config: BrokerConfig,
     cluster_wait: Duration,

@@ -103,7 +103,8 @@ impl Failure {
         }
     }
 
-    /// Merges `failures` into one, whose exit code is that of the first. Returns `Ok` if there are none.
+    /// Merges `failures` into one, whose exit code is that of the first. Returns `Ok` if there are
+    /// none.
     pub(crate) fn combine(failures: Vec<Failure>) -> Result<(), Failure> {
         let mut failures = failures.into_iter();
         let Some(mut first) = failures.next() else {
@@ -130,7 +131,8 @@ impl Failure {
 }
 
 impl From<ClientError> for Failure {
-    /// Maps an error of the Kafka client to an exit code, and adds advice to the common connection errors.
+    /// Maps an error of the Kafka client to an exit code, and adds advice to the common connection
+    /// errors.
     fn from(error: ClientError) -> Failure {
         let kind = match &error {
             ClientError::Connect { .. }
@@ -152,7 +154,8 @@ impl From<ClientError> for Failure {
             ClientError::Connect { .. } => format!(
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
-            // Walser's own admin commands travel inside an Envelope request, whose name means nothing to a user.
+            // Walser's own admin commands travel inside an Envelope request, whose name means
+            // nothing to a user.
             ClientError::Broker {
                 api: "Envelope",
                 subject,
@@ -217,7 +220,8 @@ impl From<broker::security::SetupError> for Failure {
 }
 
 impl From<std::io::Error> for Failure {
-    /// Converts an I/O error. A broken pipe, as in `walser ... | head`, ends the command silently with exit code 0.
+    /// Converts an I/O error. A broken pipe, as in `walser ... | head`, ends the command silently
+    /// with exit code 0.
     fn from(error: std::io::Error) -> Failure {
         match error.kind() {
             std::io::ErrorKind::BrokenPipe => Failure {

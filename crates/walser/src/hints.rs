@@ -3,7 +3,8 @@
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Adds a tip to a usage error if the user has typed an option or a subcommand of another tool, such as Kafka's scripts.
+/// Adds a tip to a usage error if the user has typed an option or a subcommand of another tool,
+/// such as Kafka's scripts.
 pub(crate) fn add_tip(mut error: clap::Error) -> clap::Error {
     let usage = error
         .get(ContextKind::Usage)
@@ -31,7 +32,8 @@ pub(crate) fn add_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Returns what to type instead of an option of Kafka's tools that this command line does not have. `None` for other options.
+/// Returns what to type instead of an option of Kafka's tools that this command line does not have.
+/// `None` for other options.
 fn tip_for_option(option: &str) -> Option<&'static str> {
     Some(match option.split('=').next().unwrap_or(option) {
         "--topic" => "the topic is given without a flag: 'walser topic consume orders'",

@@ -1,4 +1,5 @@
-//! A Walser broker inside a program: for tests that need a real one, and for programs that bring their own.
+//! A Walser broker inside a program: for tests that need a real one, and for programs that bring
+//! their own.
 //!
 //! ```
 //! let broker = walser::Options::temporary().set("num.partitions", "3").start()?;
@@ -7,10 +8,12 @@
 //! # Ok::<(), walser::StartError>(())
 //! ```
 //!
-//! The broker runs on threads of its own, so the program needs no async runtime and may have any. It logs through
-//! `tracing`. It changes nothing in the process: no signal handlers, limits or allocator.
+//! The broker runs on threads of its own, so the program needs no async runtime and may have any.
+//! It logs through `tracing`. It changes nothing in the process: no signal handlers, limits or
+//! allocator.
 //!
-//! The Cargo features `amqp`, `http`, `mqtt`, `nats`, `rocketmq` and `stomp` add those protocols. All are on by default.
+//! The Cargo features `amqp`, `http`, `mqtt`, `nats`, `rocketmq` and `stomp` add those protocols.
+//! All are on by default.
 
 mod embedded;
 pub mod serve;

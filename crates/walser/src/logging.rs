@@ -25,7 +25,8 @@ pub(crate) fn switch_to_json() {
     IS_JSON.store(true, Ordering::Relaxed);
 }
 
-/// Installs the global logger, which writes to standard error. `filter` comes from `--log-level`, and `default_level` applies without it.
+/// Installs the global logger, which writes to standard error. `filter` comes from `--log-level`,
+/// and `default_level` applies without it.
 pub(crate) fn init(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
     let text = filter.unwrap_or(default_level);
     let filter: Targets = silence_openraft(&add_renamed_targets(text))
@@ -48,7 +49,8 @@ pub(crate) fn init(filter: Option<&str>, default_level: &str) -> Result<(), Fail
     Ok(())
 }
 
-/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten times a second while a node is down, and Walser's metadata quorum itself reports what matters.
+/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten
+/// times a second while a node is down, and Walser's metadata quorum itself reports what matters.
 fn silence_openraft(filter: &str) -> String {
     const RAFT_TARGET: &str = "openraft";
     if filter.contains(RAFT_TARGET) {
@@ -81,7 +83,8 @@ const RENAMED_TARGETS: [(&str, &[&str]); 3] = [
     ("walser_stomp", &["walser_amqp::stomp"]),
 ];
 
-/// Keeps log filters of older releases working: the level of each old target in [`RENAMED_TARGETS`] also applies to its new targets. Skips a new target if the filter already names its crate.
+/// Keeps log filters of older releases working: the level of each old target in [`RENAMED_TARGETS`]
+/// also applies to its new targets. Skips a new target if the filter already names its crate.
 fn add_renamed_targets(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
     for (target, level) in filter

@@ -1,6 +1,7 @@
 //! Prints to standard output: tables for people, JSON for programs.
 //!
-//! Clients choose many of the names that appear here. No control character of theirs reaches the terminal.
+//! Clients choose many of the names that appear here. No control character of theirs reaches the
+//! terminal.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -120,12 +121,14 @@ fn format_cell(cell: &Value) -> String {
     }
 }
 
-/// Makes text safe to print as one line on a terminal: control characters become the escapes of JSON.
+/// Makes text safe to print as one line on a terminal: control characters become the escapes of
+/// JSON.
 pub(crate) fn escape_control_chars(text: &str) -> String {
     forms::text::escape_controls(text).into_owned()
 }
 
-/// Quotes text, if necessary, so that a shell takes it as one word. It is for commands that people copy.
+/// Quotes text, if necessary, so that a shell takes it as one word. It is for commands that people
+/// copy.
 pub(crate) fn shell_quote(text: &str) -> String {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "_-+=.,:/@".contains(character);
@@ -136,14 +139,16 @@ pub(crate) fn shell_quote(text: &str) -> String {
     }
 }
 
-/// Writes bytes that a client has chosen. A pipe gets them as they are, and a terminal gets control characters as text.
+/// Writes bytes that a client has chosen. A pipe gets them as they are, and a terminal gets control
+/// characters as text.
 pub(crate) struct EscapingWriter<'a> {
     pub(crate) inner: &'a mut dyn Write,
     pub(crate) is_terminal: bool,
 }
 
 impl Write for EscapingWriter<'_> {
-    /// Escapes control characters if the output is a terminal, so that client data cannot control it. A pipe or a file gets the bytes unchanged.
+    /// Escapes control characters if the output is a terminal, so that client data cannot control
+    /// it. A pipe or a file gets the bytes unchanged.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_terminal {
             self.inner.write_all(
@@ -201,7 +206,8 @@ pub(crate) fn format_size(bytes: u64) -> String {
     indicatif::DecimalBytes(bytes).to_string()
 }
 
-/// Creates a progress bar that counts records, up to `total` if that is known. It appears on standard error, only on a terminal, and disappears when it is dropped.
+/// Creates a progress bar that counts records, up to `total` if that is known. It appears on
+/// standard error, only on a terminal, and disappears when it is dropped.
 pub(crate) fn record_progress_bar(total: Option<u64>) -> ProgressBar {
     progress_bar(
         total,
@@ -212,7 +218,8 @@ pub(crate) fn record_progress_bar(total: Option<u64>) -> ProgressBar {
     )
 }
 
-/// Creates a progress bar that counts bytes, up to `total` if that is known. It appears on standard error, only on a terminal, and disappears when it is dropped.
+/// Creates a progress bar that counts bytes, up to `total` if that is known. It appears on standard
+/// error, only on a terminal, and disappears when it is dropped.
 pub(crate) fn byte_progress_bar(total: Option<u64>) -> ProgressBar {
     progress_bar(
         total,

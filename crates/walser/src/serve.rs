@@ -1,10 +1,11 @@
-//! Starts the parts of a broker in order, and stops them in reverse, on the caller's tokio runtime. The binary does
-//! this, and so does [`crate::Options::start`].
+//! Starts the parts of a broker in order, and stops them in reverse, on the caller's tokio runtime.
+//! The binary does this, and so does [`crate::Options::start`].
 //!
-//! The start binds the address first and opens the data directory second, so that a failed start changes
-//! nothing. The broker accepts requests only once everything else is ready.
+//! The start binds the address first and opens the data directory second, so that a failed start
+//! changes nothing. The broker accepts requests only once everything else is ready.
 //!
-//! `serve/protocols.rs` lists the protocols beside Kafka, and `serve/adapter.rs` has the trait that each implements.
+//! `serve/protocols.rs` lists the protocols beside Kafka, and `serve/adapter.rs` has the trait that
+//! each implements.
 
 #[cfg_attr(
     not(feature = "default"),
@@ -72,8 +73,8 @@ pub struct RunningNode {
     protocols: Protocols,
 }
 
-/// Starts a broker and returns once it accepts requests. Returns `None` if `stop` ends while the broker waits for its
-/// cluster.
+/// Starts a broker and returns once it accepts requests. Returns `None` if `stop` ends while the
+/// broker waits for its cluster.
 pub async fn serve(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
@@ -103,8 +104,8 @@ pub async fn serve_on(
         return Err(StartError::Settings(reason));
     }
 
-    // A single node stores the admin's password before any client can log in. A member of a cluster has to serve first, because
-    // the leader sends it the change through its listener.
+    // A single node stores the admin's password before any client can log in. A member of a cluster
+    // has to serve first, because the leader sends it the change through its listener.
     let is_single_node = broker.image().brokers().count() == 1;
     let mut admin_password = if is_single_node {
         ensure_admin(&broker).await
@@ -147,7 +148,9 @@ pub async fn serve_on(
     }))
 }
 
-/// Opens the data directory and starts the broker. If the start has to wait for other nodes of the cluster, the listeners serve those nodes and operators meanwhile. Returns `None` if `stop` resolves during that wait.
+/// Opens the data directory and starts the broker. If the start has to wait for other nodes of the
+/// cluster, the listeners serve those nodes and operators meanwhile. Returns `None` if `stop`
+/// resolves during that wait.
 async fn start_broker(
     env: &Env,
     config: BrokerConfig,
@@ -164,7 +167,8 @@ async fn start_broker(
 
     let waiting_node = starting.starting_node();
     let mut startup = starting.finish();
-    // A single node starts without waiting. The second branch fires once the start depends on other nodes.
+    // A single node starts without waiting. The second branch fires once the start depends on other
+    // nodes.
     tokio::select! {
         result = &mut startup => return result.map(Some).map_err(to_start_error),
         () = waiting_node.wait_until_peers_needed() => {}
@@ -182,7 +186,8 @@ async fn start_broker(
     Ok(Some(broker))
 }
 
-/// Creates the first admin user if the cluster needs one. Returns its password if this start has generated it.
+/// Creates the first admin user if the cluster needs one. Returns its password if this start has
+/// generated it.
 async fn ensure_admin(broker: &Broker) -> Option<Secret> {
     broker.accounts().ensure_admin_password().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
@@ -191,7 +196,8 @@ async fn ensure_admin(broker: &Broker) -> Option<Secret> {
 }
 
 impl RunningNode {
-    /// Waits until the broker cannot continue, and returns the reason: all log directories have failed, the node has halted, or a supervised task has failed.
+    /// Waits until the broker cannot continue, and returns the reason: all log directories have
+    /// failed, the node has halted, or a supervised task has failed.
     pub async fn wait_for_failure(&self) -> StartError {
         tokio::select! {
             () = self.broker.membership().wait_until_disks_failed() => StartError::DataDir {
@@ -242,7 +248,9 @@ impl RunningNode {
         self.broker.membership().wait_until_removed().await;
     }
 
-    /// Performs a controlled shutdown: drains the clients of the protocols other than Kafka, hands partition leadership to other nodes, ends the remaining connections, then syncs and closes every log.
+    /// Performs a controlled shutdown: drains the clients of the protocols other than Kafka, hands
+    /// partition leadership to other nodes, ends the remaining connections, then syncs and closes
+    /// every log.
     pub async fn stop(self) -> Result<(), StartError> {
         let RunningNode {
             broker,

@@ -20,8 +20,8 @@ pub(crate) fn parse_duration(text: &str) -> Option<SignedDuration> {
     span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()
 }
 
-/// Parses a size such as `100 MB` (millions), `1GiB` (1024³) or `512 bytes`. `None` if the text is not a size, and an error if it is
-/// ambiguous or too large.
+/// Parses a size such as `100 MB` (millions), `1GiB` (1024³) or `512 bytes`. `None` if the text is
+/// not a size, and an error if it is ambiguous or too large.
 pub(crate) fn parse_bytes(text: &str) -> Option<Result<i64, String>> {
     let text = text.trim();
     let unit_start = text.find(|c: char| c.is_ascii_alphabetic())?;
@@ -65,7 +65,9 @@ pub(crate) fn per_second(amount: u64, elapsed: std::time::Duration) -> u64 {
     u64::try_from((u128::from(amount) * 1_000_000 + micros / 2) / micros).unwrap_or(u64::MAX)
 }
 
-/// Normalizes a log filter: translates other systems' names for log levels, such as `warning` or `fatal`. Rejects a word that is no level, which would otherwise name a module and switch off all other messages.
+/// Normalizes a log filter: translates other systems' names for log levels, such as `warning` or
+/// `fatal`. Rejects a word that is no level, which would otherwise name a module and switch off all
+/// other messages.
 pub(crate) fn normalize_log_filter(text: &str) -> Result<String, String> {
     let level = |word: &str| match word.trim().to_lowercase().as_str() {
         level @ ("off" | "error" | "warn" | "info" | "debug" | "trace") => Some(level.to_owned()),

@@ -1,4 +1,5 @@
-//! One module per family of commands. [`crate::cli`] defines their arguments, except those of [`protocols`].
+//! One module per family of commands. [`crate::cli`] defines their arguments, except those of
+//! [`protocols`].
 
 pub(crate) mod acl;
 mod backlogs;
@@ -54,7 +55,8 @@ use crate::cli::Consent;
 use crate::cli::connection::ConnectionArgs;
 use crate::failure::{Failure, FailureKind};
 
-/// Runs an async command that talks to a broker, on a single-threaded runtime. One thread is enough for it.
+/// Runs an async command that talks to a broker, on a single-threaded runtime. One thread is enough
+/// for it.
 pub(crate) fn block_on_command(
     command: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
@@ -64,7 +66,8 @@ pub(crate) fn block_on_command(
         .block_on(command)
 }
 
-/// Builds what a client needs to connect with the credentials on the command line: an `Env` whose network uses TLS if needed, and the client options with the SASL login. It does not connect yet.
+/// Builds what a client needs to connect with the credentials on the command line: an `Env` whose
+/// network uses TLS if needed, and the client options with the SASL login. It does not connect yet.
 fn client_settings(
     connection: &ConnectionArgs,
     client_id: &'static str,
@@ -81,7 +84,8 @@ fn client_settings(
     ))
 }
 
-/// Asks a yes-or-no question on the terminal, and returns whether the answer is yes. `None` if there is no terminal.
+/// Asks a yes-or-no question on the terminal, and returns whether the answer is yes. `None` if
+/// there is no terminal.
 fn prompt_yes_no(question: &str) -> std::io::Result<Option<bool>> {
     if !std::io::stdin().is_terminal() {
         return Ok(None);
@@ -95,7 +99,8 @@ fn prompt_yes_no(question: &str) -> std::io::Result<Option<bool>> {
     )))
 }
 
-/// Asks the user to confirm a change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if the user says no, or if there is no terminal to ask on.
+/// Asks the user to confirm a change. Returns true after `--yes` or a yes to `question`, and false
+/// for `--dry-run`. Fails if the user says no, or if there is no terminal to ask on.
 fn confirm_change(consent: &Consent, question: &str) -> Result<bool, Failure> {
     if consent.yes || consent.dry_run {
         return Ok(consent.yes);
@@ -117,7 +122,8 @@ pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Cluster, Fail
     Cluster::connect(&env, &connection.bootstrap_server, options)
         .await
         .map_err(|error| match error {
-            // A broker that requires authentication closes the connection of a client that does not log in.
+            // A broker that requires authentication closes the connection of a client that does not
+            // log in.
             ClientError::ConnectionLost { .. } if !has_login => Failure::new(
                 FailureKind::Unreachable,
                 format!("{error}; if the broker has authentication, add --user"),
@@ -126,7 +132,8 @@ pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Cluster, Fail
         })
 }
 
-/// Converts the error of a first connection. The usual message suggests `walser quickstart`, but a user who gives credentials already has a cluster, and gets other advice.
+/// Converts the error of a first connection. The usual message suggests `walser quickstart`, but a
+/// user who gives credentials already has a cluster, and gets other advice.
 fn connection_failure(connection: &ConnectionArgs, error: ClientError) -> Failure {
     let credentials = &connection.credentials;
     let has_credentials = credentials.user.is_some()

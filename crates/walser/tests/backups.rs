@@ -1,4 +1,5 @@
-//! `walser backup` with a directory as the bucket. `compat/tools/tiers` has S3, its faults, and three nodes.
+//! `walser backup` with a directory as the bucket. `compat/tools/tiers` has S3, its faults, and
+//! three nodes.
 
 mod restored;
 

@@ -70,7 +70,8 @@ impl Three {
             .await
     }
 
-    /// The group's coordinator and the other nodes. Waits until all of them have the group's offsets.
+    /// The group's coordinator and the other nodes. Waits until all of them have the group's
+    /// offsets.
     async fn coordinator_and_others(&self) -> (&Broker, Vec<&Broker>) {
         let address = in_sync_coordinator(&self.admin, &self.cluster).await;
         let (own, others): (Vec<&Broker>, Vec<&Broker>) =

@@ -138,8 +138,8 @@ fn take_all(disk: &Mounted) -> PathBuf {
     path
 }
 
-/// Each start uses some of the space that the broker keeps for this case. Before the next one, another
-/// program takes all free space again.
+/// Each start uses some of the space that the broker keeps for this case. Before the next one,
+/// another program takes all free space again.
 #[test]
 fn a_broker_starts_on_a_disk_that_something_else_has_filled() {
     let sandbox = Sandbox::new("full-before");

@@ -263,7 +263,8 @@ fn aborted_transactions_stay_aborted() {
         )
     };
 
-    // One in a sealed segment, one in the active one. The snapshots spare a start from reading them.
+    // One in a sealed segment, one in the active one. The snapshots spare a start from reading
+    // them.
     kafka_directory(
         &kafka,
         "t",

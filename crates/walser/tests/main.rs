@@ -1,4 +1,5 @@
-//! The tests that run the built binary. They are one program, which is linked once and runs them side by side.
+//! The tests that run the built binary. They are one program, which is linked once and runs them
+//! side by side.
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 

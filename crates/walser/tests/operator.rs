@@ -1,5 +1,6 @@
-//! What an operator does to a cluster of the built binary: starts in any order, lost disks, old copies, power cuts,
-//! removals and recoveries. No acknowledged record may go unless a person has said so.
+//! What an operator does to a cluster of the built binary: starts in any order, lost disks, old
+//! copies, power cuts, removals and recoveries. No acknowledged record may go unless a person has
+//! said so.
 
 mod balance;
 mod certificates;

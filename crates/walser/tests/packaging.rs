@@ -1,5 +1,5 @@
-//! Checks that the Dockerfile and the systemd unit agree with the broker's settings: directory, port,
-//! user and keys. `cargo xtask dist --check` checks that they work.
+//! Checks that the Dockerfile and the systemd unit agree with the broker's settings: directory,
+//! port, user and keys. `cargo xtask dist --check` checks that they work.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,11 @@
 //! Data that released versions stored. Every later version opens it and serves the same contents.
 //!
-//! `released/COMMIT` has data directories written by a build of that commit: `killed.tar.zst` from a
-//! broker killed under load, and `stopped.tar.zst` from one that stopped cleanly. The file `contents`
-//! describes what both hold, as that build served it to the function [`contents`]. Since 4ae1dc5 there
-//! is also a [`cluster`], and since 4a70d7a one with the state of the other [`protocols`]. b71702a adds
-//! [`buckets`]. These files never change. Each release adds a directory.
+//! `released/COMMIT` has data directories written by a build of that commit: `killed.tar.zst` from
+//! a broker killed under load, and `stopped.tar.zst` from one that stopped cleanly. The file
+//! `contents` describes what both hold, as that build served it to the function [`contents`]. Since
+//! 4ae1dc5 there is also a [`cluster`], and since 4a70d7a one with the state of the other
+//! [`protocols`]. b71702a adds [`buckets`]. These files never change. Each release adds a
+//! directory.
 
 mod archive;
 mod buckets;

@@ -1,4 +1,5 @@
-//! One client. Its agent checks permissions and quotas, finds leaders, and stores each message once.
+//! One client. Its agent checks permissions and quotas, finds leaders, and stores each message
+//! once.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

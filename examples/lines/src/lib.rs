@@ -1,4 +1,5 @@
-//! A protocol of text lines over TCP and TLS. Nothing outside this folder knows of it. CONTRIBUTING.md walks through it.
+//! A protocol of text lines over TCP and TLS. Nothing outside this folder knows of it.
+//! CONTRIBUTING.md walks through it.
 //!
 //! ```text
 //! LOGIN user password        OK

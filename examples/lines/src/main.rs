@@ -1,4 +1,5 @@
-//! A broker that also speaks lines: `walser-lines 127.0.0.1:7000 log.dirs=data`. Further arguments are settings.
+//! A broker that also speaks lines: `walser-lines 127.0.0.1:7000 log.dirs=data`. Further arguments
+//! are settings.
 
 use std::error::Error;
 
@@ -20,7 +21,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     runtime(&config)?.block_on(Box::pin(run(config, &address)))
 }
 
-/// Runs a broker with a listener for lines at `address`, until a signal arrives or the node fails or is removed.
+/// Runs a broker with a listener for lines at `address`, until a signal arrives or the node fails
+/// or is removed.
 async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> {
     let allows_insecure = config.security.allows_insecure;
     let running = serve(config, std::future::pending())

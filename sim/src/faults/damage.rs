@@ -1,4 +1,5 @@
-//! Flips a bit in a stored batch, of any topic. The newest batch of a segment is hit most, because a leader trusts it.
+//! Flips a bit in a stored batch, of any topic. The newest batch of a segment is hit most, because
+//! a leader trusts it.
 
 use anyhow::Result;
 use broker::METADATA_DIR;
@@ -6,10 +7,12 @@ use broker::METADATA_DIR;
 use crate::host::Host;
 use crate::{history, random};
 
-/// The bytes at the start of a batch that no checksum covers: its offset, its length and its leader epoch.
+/// The bytes at the start of a batch that no checksum covers: its offset, its length and its leader
+/// epoch.
 const UNCHECKSUMMED_BYTES: usize = 16;
 
-/// Corrupts one random bit of a record batch in a random log segment of the host. Leaves the metadata log alone.
+/// Corrupts one random bit of a record batch in a random log segment of the host. Leaves the
+/// metadata log alone.
 pub(super) fn flip_bit(host: &Host) -> Result<()> {
     let mut candidates = Vec::new();
     for path in host.data_files()? {
@@ -31,7 +34,8 @@ pub(super) fn flip_bit(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Chooses a random byte that a batch's checksum covers, at least half the time in the segment's newest batch. Returns `None` if the segment has no batch.
+/// Chooses a random byte that a batch's checksum covers, at least half the time in the segment's
+/// newest batch. Returns `None` if the segment has no batch.
 fn choose_position(segment: &[u8]) -> Option<usize> {
     let batch_sizes = Vec::from_iter(
         records::batches(segment)

@@ -29,7 +29,8 @@ pub(super) struct ActiveFault {
 }
 
 impl ActiveFault {
-    /// Injects a fault of `kind` on `node`, which is due to heal after `duration`. For a network fault, it first chooses the affected links.
+    /// Injects a fault of `kind` on `node`, which is due to heal after `duration`. For a network
+    /// fault, it first chooses the affected links.
     pub(super) fn begin(
         world: &mut World,
         kind: FaultKind,
@@ -192,7 +193,8 @@ impl ActiveFault {
             .for_each(|link| world.network.update_link(*link, change));
     }
 
-    /// Sends an operator's command to drain the node, or to let it serve again. The command is sent once and may fail, so a node may stay drained.
+    /// Sends an operator's command to drain the node, or to let it serve again. The command is sent
+    /// once and may fail, so a node may stay drained.
     fn request_service_state(&self, world: &World, service: ServiceState) -> Result<()> {
         let command = BalanceCommand::Serve(NodeId(self.node.try_into()?), service);
         let bootstrap = world.plan.bootstrap_servers(Site::of(self.node));

@@ -6,7 +6,8 @@ pub(crate) enum FaultKind {
     Stop,
     /// The process dies, and its kernel closes its connections.
     Kill,
-    /// The host falls silent, and loses unsynced writes. Half of these cuts interrupt a write or a sync.
+    /// The host falls silent, and loses unsynced writes. Half of these cuts interrupt a write or a
+    /// sync.
     PowerCut,
     /// A power cut of all hosts.
     Blackout,

@@ -30,7 +30,8 @@ impl Workload {
         Workload::Transactions,
     ];
 
-    /// The protocol that the brokers must enable for this workload, as the setting `protocols` names it.
+    /// The protocol that the brokers must enable for this workload, as the setting `protocols`
+    /// names it.
     pub(crate) fn protocol(self) -> &'static str {
         match self {
             Workload::Actors => "nats",

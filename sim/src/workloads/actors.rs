@@ -1,4 +1,5 @@
-//! Durable actors over NATS. Each counts its calls, which their caller repeats under one id. So call n has to answer n.
+//! Durable actors over NATS. Each counts its calls, which their caller repeats under one id. So
+//! call n has to answer n.
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -15,7 +16,8 @@ use crate::syncs::record_latency;
 
 const SUBJECT_PATTERN: &str = "counter.*";
 
-/// Declares durable counter actors over NATS, and runs two workers that host them and two clients that call them.
+/// Declares durable counter actors over NATS, and runs two workers that host them and two clients
+/// that call them.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let [ada, bob] = ["counter.ada", "counter.bob"].map(|subject| ActorClient {
         subject,
@@ -35,7 +37,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     Ok(())
 }
 
-/// Declares the subjects of the counters as durable actors: the broker stores each subject's state, and passes its calls to a worker one at a time.
+/// Declares the subjects of the counters as durable actors: the broker stores each subject's state,
+/// and passes its calls to a worker one at a time.
 async fn declare_actors(mut stream: ClientStream) -> Result<()> {
     let keyed = Keyed {
         is_durable: true,
@@ -63,7 +66,8 @@ struct ActorClient {
 }
 
 impl ActorClient {
-    /// Calls a counter actor until the workload ends, and checks that call n returns n. After a reconnect, it repeats the pending call under the same id, which must not count twice.
+    /// Calls a counter actor until the workload ends, and checks that call n returns n. After a
+    /// reconnect, it repeats the pending call under the same id, which must not count twice.
     async fn run(&self, mut stream: ClientStream) -> Result<()> {
         let inbox = open_inbox(&mut stream).await?;
         loop {
@@ -101,7 +105,8 @@ impl ActorClient {
     }
 }
 
-/// Serves calls of the counter actors. The broker passes the actor's count in a header, and stores the new count from the reply. Sometimes crashes on purpose.
+/// Serves calls of the counter actors. The broker passes the actor's count in a header, and stores
+/// the new count from the reply. Sometimes crashes on purpose.
 async fn run_worker(mut stream: ClientStream) -> Result<()> {
     connect(&mut stream, &format!("{SUBJECT_PATTERN} workers")).await?;
     loop {
@@ -138,7 +143,8 @@ async fn connect(stream: &mut ClientStream, subscription: &str) -> Result<()> {
         .await?)
 }
 
-/// Sends a NATS `HPUB` with one header. `subjects` is the subject, optionally followed by a reply subject.
+/// Sends a NATS `HPUB` with one header. `subjects` is the subject, optionally followed by a reply
+/// subject.
 async fn publish(
     stream: &mut ClientStream,
     subjects: &str,
@@ -160,7 +166,8 @@ struct Message {
     body: String,
 }
 
-/// Reads the next NATS message, and answers each `PING` before it. Fails if the server or the message reports an error.
+/// Reads the next NATS message, and answers each `PING` before it. Fails if the server or the
+/// message reports an error.
 async fn read_message(stream: &mut ClientStream) -> Result<Message> {
     let command = loop {
         let mut command = String::new();

@@ -1,4 +1,5 @@
-//! AMQP 0-9-1 with two durable queues: a publisher with confirms, one whose transactions span both, and a consumer of each.
+//! AMQP 0-9-1 with two durable queues: a publisher with confirms, one whose transactions span both,
+//! and a consumer of each.
 
 pub(super) mod purges;
 
@@ -50,7 +51,8 @@ const PERSISTENT: &[u8] = &[0x10, 0, 2];
 const QUEUES: [&[u8]; 2] = [b"\x06debits", b"\x07credits"];
 const CONSUMER_TAG: &[u8] = b"\x01c";
 
-/// Runs an AMQP 0-9-1 publisher with confirms, a transactional publisher, and a consumer of each of the two queues.
+/// Runs an AMQP 0-9-1 publisher with confirms, a transactional publisher, and a consumer of each of
+/// the two queues.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("amqp", Guarantee::AtLeastOnce);
     let consumer = |queue| {
@@ -85,7 +87,8 @@ async fn publish_with_confirms(stream: ClientStream, tracker: &DeliveryTracker) 
     Ok(())
 }
 
-/// Publishes one message to each queue in each AMQP transaction, and commits about four in five. Tells the tracker which messages may be delivered.
+/// Publishes one message to each queue in each AMQP transaction, and commits about four in five.
+/// Tells the tracker which messages may be delivered.
 async fn publish_transactions(stream: ClientStream, tracker: &DeliveryTracker) -> Result<()> {
     let mut channel = Channel::open(stream).await?;
     channel.call(SELECT_TRANSACTIONS, &[]).await?;
@@ -121,7 +124,8 @@ async fn publish_transactions(stream: ClientStream, tracker: &DeliveryTracker) -
     Ok(())
 }
 
-/// Consumes a queue, and reports each message that it acknowledges to the tracker. Sometimes requeues a message, or crashes on purpose.
+/// Consumes a queue, and reports each message that it acknowledges to the tracker. Sometimes
+/// requeues a message, or crashes on purpose.
 async fn consume(stream: ClientStream, queue: &[u8], tracker: &DeliveryTracker) -> Result<()> {
     let mut channel = Channel::open(stream).await?;
     channel
@@ -199,7 +203,8 @@ impl Channel {
         self.publish_with_flags(queue, message_id, 0).await
     }
 
-    /// Publishes a persistent message to `queue` through the default exchange. The message's id is its body.
+    /// Publishes a persistent message to `queue` through the default exchange. The message's id is
+    /// its body.
     async fn publish_with_flags(&mut self, queue: &[u8], message_id: u64, flags: u8) -> Result<()> {
         let body = message_id.to_string();
         let header = [

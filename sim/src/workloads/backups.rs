@@ -1,6 +1,8 @@
-//! An operator makes backups of a topic with transactions, prunes them, and restores each under a new name. Commands get killed.
+//! An operator makes backups of a topic with transactions, prunes them, and restores each under a
+//! new name. Commands get killed.
 //!
-//! Each restored topic has all that was confirmed before its backup, and each transaction whole or not at all.
+//! Each restored topic has all that was confirmed before its backup, and each transaction whole or
+//! not at all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +37,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     kafka::consume(&cluster, TOPIC, tracker).await
 }
 
-/// Up to three times, makes a backup, prunes the older ones, and restores the topic under a new name. Checks that the restored topic has all messages that were acknowledged before the backup.
+/// Up to three times, makes a backup, prunes the older ones, and restores the topic under a new
+/// name. Checks that the restored topic has all messages that were acknowledged before the backup.
 async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     let config = BucketConfig::from_url(&format!("file://{SHARED_DIR}/backups"));
     let bucket = Bucket::open(&clients.env, &config)
@@ -64,7 +67,8 @@ async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Re
     Ok(())
 }
 
-/// Runs `command`. One time in three it is cancelled after a random time, as if its process were killed.
+/// Runs `command`. One time in three it is cancelled after a random time, as if its process were
+/// killed.
 async fn run_or_kill<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let command = Box::pin(command);
     match random::one_in(3) {
@@ -87,7 +91,8 @@ async fn create_backup(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     Ok(backup)
 }
 
-/// Deletes all backups but the latest. The command may fail during a fault, but must not report problems if it succeeds.
+/// Deletes all backups but the latest. The command may fail during a fault, but must not report
+/// problems if it succeeds.
 async fn prune_backups(clients: &Clients, bucket: &Bucket) {
     // No command runs now, and the locks of killed ones would outlast the run.
     let unlock = || async {
@@ -108,7 +113,8 @@ async fn prune_backups(clients: &Clients, bucket: &Bucket) {
     retry("unlocking", unlock).await;
 }
 
-/// Restores the workload's topic from `backup` under the new name `name`, and checks that nothing is missing.
+/// Restores the workload's topic from `backup` under the new name `name`, and checks that nothing
+/// is missing.
 async fn restore_topic(
     clients: &Clients,
     bucket: &Bucket,
@@ -148,7 +154,8 @@ async fn restore_topic(
     Ok(())
 }
 
-/// Returns the ids of the committed messages in a restored topic. First writes an end marker to each partition, which also shows that the topic accepts new records.
+/// Returns the ids of the committed messages in a restored topic. First writes an end marker to
+/// each partition, which also shows that the topic accepts new records.
 async fn read_restored_topic(clients: &Clients, name: &str) -> Result<BTreeSet<u64>> {
     for partition in 0..PARTITIONS {
         // A leader rejects writes until it learns that the restore has finished.

@@ -1,7 +1,8 @@
-//! Three readers hold records of a queue's own topic while the broker frees the rest: a STOMP consumer that leaves some messages
-//! unacknowledged, a Kafka group that lags, and timers.
+//! Three readers hold records of a queue's own topic while the broker frees the rest: a STOMP
+//! consumer that leaves some messages unacknowledged, a Kafka group that lags, and timers.
 //!
-//! Each reader gets every message. Before the held ones are released, the topic has to shrink to about those.
+//! Each reader gets every message. Before the held ones are released, the topic has to shrink to
+//! about those.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -32,7 +33,8 @@ const SLACK_RECORDS: usize = 15;
 /// Set once the topic has shrunk.
 static IS_RELEASED: AtomicBool = AtomicBool::new(false);
 
-/// Checks that the broker deletes consumed records from a queue's topic, but keeps those that a STOMP consumer, a lagging Kafka group or a delayed delivery still needs.
+/// Checks that the broker deletes consumed records from a queue's topic, but keeps those that a
+/// STOMP consumer, a lagging Kafka group or a delayed delivery still needs.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let queue_tracker = clients.add_tracker("claims", Guarantee::AtLeastOnce);
     let group_tracker = clients.add_tracker("claims_of_groups", Guarantee::ExactlyOnce);
@@ -52,7 +54,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     Ok(())
 }
 
-/// Declares the queue, which creates its topic. Commits offset 0 for the Kafka group, so that the broker retains records for that group too.
+/// Declares the queue, which creates its topic. Commits offset 0 for the Kafka group, so that the
+/// broker retains records for that group too.
 async fn create_queue_and_group(clients: &Clients) -> Cluster {
     retry("the queue of held messages", || async {
         let (_, mut stream) = clients.connect_to_any(Protocol::STOMP).await?;
@@ -71,7 +74,8 @@ async fn create_queue_and_group(clients: &Clients) -> Cluster {
     .await
 }
 
-/// Produces until the workload ends, and reports each acknowledged message to both trackers. One record in eight asks for a delayed delivery.
+/// Produces until the workload ends, and reports each acknowledged message to both trackers. One
+/// record in eight asks for a delayed delivery.
 async fn produce(clients: &Clients, trackers: [&DeliveryTracker; 2]) -> Result<()> {
     let producer = clients.new_producer().await;
     while let [Some(message_id), Some(_)] = trackers.map(DeliveryTracker::next_message_id) {
@@ -103,8 +107,9 @@ async fn subscribe(stream: &mut ClientStream, headers: &str) -> Result<()> {
     Ok(stream.write_all(frame.as_bytes()).await?)
 }
 
-/// Consumes the queue over STOMP, and leaves every tenth message unacknowledged until `IS_RELEASED` is set.
-/// Then it ends the connection, so that the broker redelivers those messages. Only then do they count as received.
+/// Consumes the queue over STOMP, and leaves every tenth message unacknowledged until `IS_RELEASED`
+/// is set. Then it ends the connection, so that the broker redelivers those messages. Only then do
+/// they count as received.
 async fn consume_leaving_unacked(
     mut stream: ClientStream,
     tracker: &DeliveryTracker,
@@ -132,7 +137,8 @@ async fn consume_leaving_unacked(
     }
 }
 
-/// Consumes the topic with long pauses, so that the Kafka group lags behind the queue's consumer. Commits the group's offset after each burst.
+/// Consumes the topic with long pauses, so that the Kafka group lags behind the queue's consumer.
+/// Commits the group's offset after each burst.
 async fn consume_with_lag(cluster: &Cluster, tracker: &DeliveryTracker) -> ! {
     let mut consumer = kafka::new_consumer(cluster, TOPIC).await;
     loop {
@@ -160,7 +166,8 @@ async fn commit(cluster: &Cluster, next_offset: Offset) -> Result<()> {
         .await?)
 }
 
-/// Rereads the topic until the broker has deleted most acknowledged records: at most twice the unacknowledged ones remain, and some slack.
+/// Rereads the topic until the broker has deleted most acknowledged records: at most twice the
+/// unacknowledged ones remain, and some slack.
 async fn wait_until_shrunk(clients: &Clients, sent_count: usize) {
     let unacked_count = sent_count / UNACKED_EVERY as usize;
     loop {

@@ -1,4 +1,5 @@
-//! What the clients of all workloads share: their environment, their delivery trackers and their tasks.
+//! What the clients of all workloads share: their environment, their delivery trackers and their
+//! tasks.
 
 use anyhow::{Context, Result};
 use broker::config::Protocol;
@@ -42,7 +43,8 @@ impl Clients {
         ))
     }
 
-    /// Runs `session` on a connection to a random node, and again on a new connection until it succeeds. `client` names it in the log.
+    /// Runs `session` on a connection to a random node, and again on a new connection until it
+    /// succeeds. `client` names it in the log.
     pub(super) async fn run_with_reconnect<F: Future<Output = Result<()>>>(
         &self,
         client: &str,
@@ -64,7 +66,8 @@ impl Clients {
         self.wait_for_progress_unless(world, goal, |_| false)
     }
 
-    /// Runs the simulation until each workload has had a new message acknowledged and delivered, or until `is_excused` holds. `goal` names this step in the history.
+    /// Runs the simulation until each workload has had a new message acknowledged and delivered, or
+    /// until `is_excused` holds. `goal` names this step in the history.
     pub(crate) fn wait_for_progress_unless(
         &self,
         world: &mut World,
@@ -86,7 +89,8 @@ impl Clients {
         })
     }
 
-    /// Stops the producers, and runs the simulation until all acknowledged messages have arrived and all clients that have to finish have done so.
+    /// Stops the producers, and runs the simulation until all acknowledged messages have arrived
+    /// and all clients that have to finish have done so.
     pub(crate) fn finish(&self, world: &mut World) -> Result<()> {
         self.trackers
             .lock()
@@ -105,7 +109,8 @@ impl Clients {
         })
     }
 
-    /// Registers a tracker for a stream of messages. A workload does that before it first waits, so that no check misses the tracker.
+    /// Registers a tracker for a stream of messages. A workload does that before it first waits, so
+    /// that no check misses the tracker.
     pub(super) fn add_tracker(
         &self,
         name: &'static str,

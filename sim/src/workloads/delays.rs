@@ -11,7 +11,8 @@ use crate::random;
 
 const TOPIC: &str = "reminders";
 
-/// Produces records with a delivery time, and checks that each arrives once and not early. The key carries that time to the consumer.
+/// Produces records with a delivery time, and checks that each arrives once and not early. The key
+/// carries that time to the consumer.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("delays", Guarantee::ExactlyOnce);
     let cluster = clients

@@ -16,14 +16,16 @@ use crate::random;
 use crate::syncs::record_latency;
 
 const TOPIC: &str = "clicks";
-/// The committer's topic has this many records. After a crash, the broker may take an offset back that is beyond them.
+/// The committer's topic has this many records. After a crash, the broker may take an offset back
+/// that is beyond them.
 const COMMIT_TOPIC: &str = "counted";
 const COMMIT_TOPIC_RECORDS: i64 = 200;
 
 /// The client may have sent a slower commit twice.
 const ONE_ATTEMPT_MAX: Duration = Duration::from_millis(100);
 
-/// Runs a producer, two members of a consumer group, and a client that checks that committed offsets never go back.
+/// Runs a producer, two members of a consumer group, and a client that checks that committed
+/// offsets never go back.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("groups", Guarantee::AtLeastOnce);
     let commit_tracker = clients.add_tracker("commits", Guarantee::AtLeastOnce);
@@ -48,7 +50,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     Ok(())
 }
 
-/// Consumes as a member of the group, and reports each record to the tracker. Sometimes crashes on purpose, which causes a rebalance.
+/// Consumes as a member of the group, and reports each record to the tracker. Sometimes crashes on
+/// purpose, which causes a rebalance.
 async fn consume(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     let options = GroupOptions {
         session_timeout: Duration::from_secs(2),
@@ -71,7 +74,8 @@ async fn consume(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     }
 }
 
-/// Commits rising offsets, and checks that none is lost. Reads each back through `other_client`, which may still use an earlier coordinator.
+/// Commits rising offsets, and checks that none is lost. Reads each back through `other_client`,
+/// which may still use an earlier coordinator.
 async fn commit_and_verify(
     cluster: Cluster,
     other_client: Cluster,
@@ -79,7 +83,8 @@ async fn commit_and_verify(
 ) -> Result<()> {
     let admin = Admin::new(&cluster);
     let clock = &cluster.env().clock;
-    // An abandoned attempt to commit one of these can still reach the coordinator, and overwrite a later offset.
+    // An abandoned attempt to commit one of these can still reach the coordinator, and overwrite a
+    // later offset.
     let mut retried_offsets = BTreeSet::new();
 
     while let Some(message_id) = tracker.next_message_id() {

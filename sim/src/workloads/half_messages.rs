@@ -1,4 +1,5 @@
-//! RocketMQ's transactions over Remoting. The producer sometimes leaves the outcome to the broker's check.
+//! RocketMQ's transactions over Remoting. The producer sometimes leaves the outcome to the broker's
+//! check.
 
 use anyhow::{Context, Result, ensure};
 use broker::config::Protocol;
@@ -24,7 +25,8 @@ const ONE_WAY: i32 = 2;
 const COMMIT: &str = "8";
 const ROLLBACK: &str = "12";
 
-/// Runs a transactional RocketMQ producer, and checks through Kafka consumers that exactly the committed messages arrive.
+/// Runs a transactional RocketMQ producer, and checks through Kafka consumers that exactly the
+/// committed messages arrive.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("half_messages", Guarantee::ExactlyOnce);
     let cluster = clients
@@ -56,7 +58,8 @@ struct Producer {
 }
 
 impl Producer {
-    /// Sends RocketMQ half messages, and commits three in four of their local transactions. For one in four, it reports the outcome only when the broker checks back.
+    /// Sends RocketMQ half messages, and commits three in four of their local transactions. For one
+    /// in four, it reports the outcome only when the broker checks back.
     async fn run(mut self) -> Result<()> {
         let heartbeat = json!({"clientID": "sim", "producerDataSet": [{"groupName": GROUP}]});
         self.write_request(HEARTBEAT, json!({}), &heartbeat.to_string())
@@ -81,7 +84,8 @@ impl Producer {
         self.read_response().await.map(drop)
     }
 
-    /// Sends a half message, which stays invisible until its transaction commits. Returns the fields of the response.
+    /// Sends a half message, which stays invisible until its transaction commits. Returns the
+    /// fields of the response.
     async fn send_half_message(&mut self, message_id: u64) -> Result<Value> {
         let properties = format!("UNIQ_KEY\x01{message_id}\x02TRAN_MSG\x01true\x02");
         let fields = json!({"producerGroup": GROUP, "topic": TOPIC, "queueId": message_id.to_string(), "properties": properties});
@@ -109,7 +113,8 @@ impl Producer {
         self.write_request(END_TRANSACTION, fields, "").await
     }
 
-    /// Returns the fields of the next response. Meanwhile answers the broker's transaction checks, except for the message that has no outcome yet.
+    /// Returns the fields of the next response. Meanwhile answers the broker's transaction checks,
+    /// except for the message that has no outcome yet.
     async fn read_response(&mut self) -> Result<Value> {
         loop {
             let mut header = self.read_header().await?;
@@ -130,7 +135,8 @@ impl Producer {
         }
     }
 
-    /// Sends a frame of RocketMQ's Remoting protocol with a JSON header. Only `END_TRANSACTION` has no response.
+    /// Sends a frame of RocketMQ's Remoting protocol with a JSON header. Only `END_TRANSACTION` has
+    /// no response.
     async fn write_request(&mut self, code: i32, fields: Value, body: &str) -> Result<()> {
         let flag = if code == END_TRANSACTION { ONE_WAY } else { 0 };
         let header = json!({"code": code, "flag": flag, "opaque": 1, "language": "JAVA", "version": 413, "extFields": fields});

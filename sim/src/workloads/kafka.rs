@@ -36,8 +36,9 @@ impl Clients {
         .await
     }
 
-    /// Creates a topic with three replicas, and returns the client that has created it.
-    /// The topic uses tiered storage if the plan has it. One topic in four bypasses the broker's write-ahead journal.
+    /// Creates a topic with three replicas, and returns the client that has created it. The topic
+    /// uses tiered storage if the plan has it. One topic in four bypasses the broker's write-ahead
+    /// journal.
     pub(super) async fn create_topic(
         &self,
         name: &str,
@@ -70,7 +71,8 @@ impl Clients {
         Ok(cluster)
     }
 
-    /// Starts a consumer that reads a topic from its start after the producers have stopped. It has to get exactly the messages that the first consumer got, each once.
+    /// Starts a consumer that reads a topic from its start after the producers have stopped. It has
+    /// to get exactly the messages that the first consumer got, each once.
     pub(super) fn spawn_second_consumer(
         &'static self,
         site: Site,
@@ -105,7 +107,8 @@ impl Clients {
         Producer::new(&self.connect(Site::Main).await, options)
     }
 
-    /// Starts a producer that sends one message at a time until the workload ends, and reports each acknowledgement to the tracker. `make_record` builds a record from its body.
+    /// Starts a producer that sends one message at a time until the workload ends, and reports each
+    /// acknowledgement to the tracker. `make_record` builds a record from its body.
     pub(super) fn spawn_producer(
         &'static self,
         tracker: &'static DeliveryTracker,
@@ -148,7 +151,8 @@ pub(super) async fn new_consumer(cluster: &Cluster, topic: &str) -> Consumer {
     .await
 }
 
-/// Polls after a random pause. Logs an error and returns no records, because faults make polls fail.
+/// Polls after a random pause. Logs an error and returns no records, because faults make polls
+/// fail.
 pub(super) async fn poll(consumer: &mut Consumer) -> Vec<ConsumedRecord> {
     sleep(random::millis(1..=200)).await;
     consumer.poll(POLL_TIMEOUT).await.unwrap_or_else(|error| {

@@ -1,7 +1,9 @@
-//! Kafka: an idempotent producer for each partition, one with `acks=1` that makes logs diverge, and consumers.
+//! Kafka: an idempotent producer for each partition, one with `acks=1` that makes logs diverge, and
+//! consumers.
 //!
-//! Each confirmed record has to arrive once and in its order. Producers and consumers have to agree on the record at each offset.
-//! One consumer begins only at the end of the run, so with tiers it reads from the bucket. Another reads from the mirror.
+//! Each confirmed record has to arrive once and in its order. Producers and consumers have to agree
+//! on the record at each offset. One consumer begins only at the end of the run, so with tiers it
+//! reads from the bucket. Another reads from the mirror.
 
 use std::collections::BTreeMap;
 
@@ -53,8 +55,9 @@ impl TrackedPartition {
     }
 }
 
-/// Runs the Kafka workload of every seed: an idempotent producer for each partition, and a consumer that checks order and offsets.
-/// The seed may add an idle topic, a mirror, a producer with `acks=1`, and changes of the topic's settings.
+/// Runs the Kafka workload of every seed: an idempotent producer for each partition, and a consumer
+/// that checks order and offsets. The seed may add an idle topic, a mirror, a producer with
+/// `acks=1`, and changes of the topic's settings.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let partition_count = random::pick(&[1, 3, 6]);
     let partitions = leak(Vec::from_iter((0..partition_count).map(|index| {
@@ -73,7 +76,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
         mirror::create(clients).await?;
         clients.spawn_awaited("the mirror", async {
             verify_offsets(clients, Site::Mirror, partitions).await;
-            // Promoting the mirror stops the copying, so it would miss what other workloads produce later.
+            // Promoting the mirror stops the copying, so it would miss what other workloads produce
+            // later.
             clients.wait_for_other_tasks().await;
             mirror::promote(clients).await;
             Ok(())
@@ -108,7 +112,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     }
 }
 
-/// Reads the topic from its start at `site`, and checks that the offsets have no gaps and have the values that other clients saw. Ends at the last known offset, after the producers have stopped.
+/// Reads the topic from its start at `site`, and checks that the offsets have no gaps and have the
+/// values that other clients saw. Ends at the last known offset, after the producers have stopped.
 async fn verify_offsets(clients: &Clients, site: Site, partitions: &[TrackedPartition]) {
     let mut consumer = kafka::new_consumer(&clients.connect(site).await, TOPIC).await;
     let mut next_offsets = vec![Offset::ZERO; partitions.len()];
@@ -130,7 +135,8 @@ async fn verify_offsets(clients: &Clients, site: Site, partitions: &[TrackedPart
     }
 }
 
-/// Produces to one partition without waiting for acknowledgements, and records the offset of each. The pauses grow with `producer_count`, so that the total load stays the same.
+/// Produces to one partition without waiting for acknowledgements, and records the offset of each.
+/// The pauses grow with `producer_count`, so that the total load stays the same.
 async fn produce(
     clients: &Clients,
     partition: &'static TrackedPartition,
@@ -156,7 +162,8 @@ async fn produce(
     Ok(producer.flush().await?)
 }
 
-/// Produces untracked records with `acks=1` and ignores errors. A failover can lose such records, which makes replicas diverge and truncate.
+/// Produces untracked records with `acks=1` and ignores errors. A failover can lose such records,
+/// which makes replicas diverge and truncate.
 async fn produce_with_acks_one(clients: &Clients, partitions: &[TrackedPartition]) -> Result<()> {
     let options = ProducerOptions {
         acks: Acks::Leader,
@@ -179,7 +186,8 @@ async fn produce_with_acks_one(clients: &Clients, partitions: &[TrackedPartition
     Ok(())
 }
 
-/// Keeps changing topic settings that must not affect the records, as an operator would. A change may fail during a fault.
+/// Keeps changing topic settings that must not affect the records, as an operator would. A change
+/// may fail during a fault.
 async fn reconfigure(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     let admin = Admin::new(&clients.connect(Site::Main).await);
 

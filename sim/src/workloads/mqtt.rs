@@ -1,4 +1,5 @@
-//! MQTT 3.1.1 with QoS 1 or 2: a publisher and a subscriber, whose sessions have to outlast every fault.
+//! MQTT 3.1.1 with QoS 1 or 2: a publisher and a subscriber, whose sessions have to outlast every
+//! fault.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +83,8 @@ impl Sessions {
         }
     }
 
-    /// Creates the subscriber's persistent session, and checks that the broker grants the requested QoS.
+    /// Creates the subscriber's persistent session, and checks that the broker grants the requested
+    /// QoS.
     async fn subscribe(&self, mut stream: ClientStream) -> Result<()> {
         connect(&mut stream, "subscriber", self.qos).await?;
         write_packet(
@@ -98,7 +100,9 @@ impl Sessions {
         Ok(())
     }
 
-    /// Publishes one message at a time until the workload ends. After a reconnect, it resumes the message in flight: it sends PUBLISH again with the DUP flag, or only PUBREL if it had the PUBREC.
+    /// Publishes one message at a time until the workload ends. After a reconnect, it resumes the
+    /// message in flight: it sends PUBLISH again with the DUP flag, or only PUBREL if it had the
+    /// PUBREC.
     async fn publish(&self, mut stream: ClientStream) -> Result<()> {
         connect(&mut stream, "publisher", self.qos).await?;
         loop {
@@ -137,7 +141,8 @@ impl Sessions {
         }
     }
 
-    /// Resumes the subscriber's session, acknowledges each message, and reports it to the tracker. Sometimes crashes on purpose.
+    /// Resumes the subscriber's session, acknowledges each message, and reports it to the tracker.
+    /// Sometimes crashes on purpose.
     async fn consume(&self, mut stream: ClientStream) -> Result<()> {
         assert!(
             connect(&mut stream, "subscriber", self.qos).await?,
@@ -178,7 +183,8 @@ impl Sessions {
     }
 }
 
-/// Sends an MQTT 3.1.1 CONNECT without a clean session. Returns the CONNACK's "session present" flag.
+/// Sends an MQTT 3.1.1 CONNECT without a clean session. Returns the CONNACK's "session present"
+/// flag.
 async fn connect(stream: &mut ClientStream, role: &str, qos: u8) -> Result<bool> {
     let client_id = format!("{role}{qos}");
     write_packet(

@@ -1,4 +1,5 @@
-//! A share group whose member accepts records, releases them, or crashes. An accepted record must not return.
+//! A share group whose member accepts records, releases them, or crashes. An accepted record must
+//! not return.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ const GROUP: &str = "workers";
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 
-/// Each accepted offset, with the epoch of the leader that has confirmed that. A deposed leader cannot know of it.
+/// Each accepted offset, with the epoch of the leader that has confirmed that. A deposed leader
+/// cannot know of it.
 type AcceptedOffsets = Mutex<BTreeMap<i64, Option<LeaderEpoch>>>;
 
 /// Runs a producer, and one member of a share group that reads the topic from its start.
@@ -53,8 +55,9 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     Ok(())
 }
 
-/// Joins the share group, fetches records, and accepts or releases each with the next fetch. Sometimes crashes on purpose.
-/// Panics if a record is delivered again after the broker has confirmed its acceptance.
+/// Joins the share group, fetches records, and accepts or releases each with the next fetch.
+/// Sometimes crashes on purpose. Panics if a record is delivered again after the broker has
+/// confirmed its acceptance.
 async fn consume(
     clients: &Clients,
     tracker: &DeliveryTracker,
@@ -149,7 +152,8 @@ async fn join_group(cluster: &Cluster) -> Result<String> {
     check_error_code(response.error_code).map(|()| member_id)
 }
 
-/// The value at each offset that a ShareFetch response has acquired for this member. Each batch of this workload has one record.
+/// The value at each offset that a ShareFetch response has acquired for this member. Each batch of
+/// this workload has one record.
 fn acquired_values(partition: &PartitionData) -> Result<BTreeMap<i64, Vec<u8>>> {
     let bytes = partition.records.to_bytes().unwrap_or_default();
     let mut values = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! A durable queue of AMQP, through STOMP: a publisher with receipts, and two consumers that acknowledge.
+//! A durable queue of AMQP, through STOMP: a publisher with receipts, and two consumers that
+//! acknowledge.
 
 use anyhow::{Context, Result, ensure};
 use broker::config::Protocol;
@@ -25,7 +26,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     Ok(())
 }
 
-/// Sends persistent STOMP messages until the workload ends. Each counts as acknowledged when its receipt arrives.
+/// Sends persistent STOMP messages until the workload ends. Each counts as acknowledged when its
+/// receipt arrives.
 async fn publish(mut stream: ClientStream, tracker: &DeliveryTracker) -> Result<()> {
     connect(&mut stream).await?;
     while let Some(message_id) = tracker.next_message_id() {
@@ -41,7 +43,8 @@ async fn publish(mut stream: ClientStream, tracker: &DeliveryTracker) -> Result<
     Ok(())
 }
 
-/// Subscribes to the queue, acknowledges each message, and reports it to the tracker. Sometimes crashes on purpose, so that the broker has to redeliver.
+/// Subscribes to the queue, acknowledges each message, and reports it to the tracker. Sometimes
+/// crashes on purpose, so that the broker has to redeliver.
 async fn consume(mut stream: ClientStream, tracker: &DeliveryTracker) -> Result<()> {
     connect(&mut stream).await?;
     stream.write_all(

@@ -1,6 +1,7 @@
 //! Gives each message of a workload an id, and checks the delivery guarantees.
 //!
-//! A confirmed message arrives. One that was never sent, or never committed, does not. A transaction arrives whole or not at all.
+//! A confirmed message arrives. One that was never sent, or never committed, does not. A
+//! transaction arrives whole or not at all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +47,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// The id of the next message, which is also its body. `None` once the workload should stop producing.
+    /// The id of the next message, which is also its body. `None` once the workload should stop
+    /// producing.
     pub(super) fn next_message_id(&self) -> Option<u64> {
         let mut state = self.state.lock();
         (!state.is_closed).then(|| {
@@ -55,7 +57,8 @@ impl DeliveryTracker {
         })
     }
 
-    /// The ids of the next transaction's messages, which must not arrive before [`DeliveryTracker::record_commit_request`]. `None` once the workload should stop producing.
+    /// The ids of the next transaction's messages, which must not arrive before
+    /// [`DeliveryTracker::record_commit_request`]. `None` once the workload should stop producing.
     pub(super) fn next_transaction(&self, count: usize) -> Option<Vec<u64>> {
         let message_ids: Vec<u64> = (0..count)
             .map(|_| self.next_message_id())
@@ -97,8 +100,9 @@ impl DeliveryTracker {
         self.state.lock().acknowledged.contains(&message_id)
     }
 
-    /// Records that a consumer has received the message with this body, and returns its id.
-    /// Panics if the message was never sent or is not committed, or if it is a duplicate or out of order against the workload's guarantee.
+    /// Records that a consumer has received the message with this body, and returns its id. Panics
+    /// if the message was never sent or is not committed, or if it is a duplicate or out of order
+    /// against the workload's guarantee.
     pub(super) fn record_received(&self, body: &[u8]) -> u64 {
         let name = self.name;
         let mut state = self.state.lock();
@@ -134,7 +138,8 @@ impl DeliveryTracker {
         state.progress_after = state.last_sent_id;
     }
 
-    /// Checks that a message sent after the last `reset_progress` has been acknowledged, and that one has been received.
+    /// Checks that a message sent after the last `reset_progress` has been acknowledged, and that
+    /// one has been received.
     pub(super) fn check_progress(&self) -> Result<()> {
         let state = self.state.lock();
         let baseline = Some(&state.progress_after);
@@ -178,7 +183,8 @@ impl DeliveryTracker {
         self.check_delivered(&state, &state.acknowledged, &state.received)
     }
 
-    /// Checks the message ids of a restored copy of the topic. It must have all that were `acknowledged` before the backup, no uncommitted one, and no partial transaction.
+    /// Checks the message ids of a restored copy of the topic. It must have all that were
+    /// `acknowledged` before the backup, no uncommitted one, and no partial transaction.
     pub(super) fn check_copy(
         &self,
         acknowledged: &BTreeSet<u64>,
@@ -193,7 +199,8 @@ impl DeliveryTracker {
         self.check_delivered(&state, acknowledged, copied)
     }
 
-    /// Checks that `received` has each acknowledged message, and each transaction completely or not at all.
+    /// Checks that `received` has each acknowledged message, and each transaction completely or not
+    /// at all.
     fn check_delivered(
         &self,
         state: &State,

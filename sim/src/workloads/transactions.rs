@@ -1,4 +1,5 @@
-//! Kafka's transactions over two partitions, in the old protocol or the new. The producer commits, aborts or crashes.
+//! Kafka's transactions over two partitions, in the old protocol or the new. The producer commits,
+//! aborts or crashes.
 
 use std::time::Duration;
 
@@ -27,11 +28,13 @@ const TRANSACTION_TIMEOUTS_MS: [i32; 2] = [1_000, 10_000];
 /// A request is repeated for at least as long as its transaction can last.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(10);
 
-/// Kafka's defaults. Under heavy packet loss, one request takes seconds, so the short times above would fail every transaction.
+/// Kafka's defaults. Under heavy packet loss, one request takes seconds, so the short times above
+/// would fail every transaction.
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_TRANSACTION_TIMEOUT_MS: i32 = 60_000;
 
-/// Runs two transactional producers, and checks with `read_committed` consumers that exactly the committed transactions arrive, also in the mirror.
+/// Runs two transactional producers, and checks with `read_committed` consumers that exactly the
+/// committed transactions arrive, also in the mirror.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("transactions", Guarantee::ExactlyOnce);
     let cluster = clients.create_topic(TOPIC, 2, &[]).await?;
@@ -45,7 +48,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     kafka::consume(&cluster, TOPIC, tracker).await
 }
 
-/// Starts two transactional producers on a topic with two partitions: one with the old transaction protocol, and one with that of KIP-890. Each restarts after an error.
+/// Starts two transactional producers on a topic with two partitions: one with the old transaction
+/// protocol, and one with that of KIP-890. Each restarts after an error.
 pub(super) fn spawn_producers(
     clients: &'static Clients,
     topic: &'static str,
@@ -94,7 +98,8 @@ enum Outcome {
 }
 
 impl Producer {
-    /// Connects and sends InitProducerId, which fences any earlier producer with this transactional id.
+    /// Connects and sends InitProducerId, which fences any earlier producer with this transactional
+    /// id.
     async fn start(
         clients: &Clients,
         topic: &'static str,
@@ -135,7 +140,8 @@ impl Producer {
         })
     }
 
-    /// Writes one record to each partition in each transaction, until the workload ends. Commits most transactions, aborts some, and sometimes crashes on purpose.
+    /// Writes one record to each partition in each transaction, until the workload ends. Commits
+    /// most transactions, aborts some, and sometimes crashes on purpose.
     async fn run(mut self, tracker: &DeliveryTracker) -> Result<()> {
         while let Some(message_ids) = tracker.next_transaction(PARTITIONS.len()) {
             tracing::debug!(
@@ -266,7 +272,8 @@ impl Producer {
         if self.protocol == TxnProtocol::V2 {
             self.epoch = self.with_retries(attempt).await?.producer_epoch;
         } else {
-            // No retry: in the old protocol, a late first attempt would end the next transaction (KAFKA-17754). After an error, the producer starts anew.
+            // No retry: in the old protocol, a late first attempt would end the next transaction
+            // (KAFKA-17754). After an error, the producer starts anew.
             attempt().await?;
             self.sequence += 1;
         }
@@ -280,7 +287,8 @@ impl Producer {
             .await?)
     }
 
-    /// Repeats a request with fresh metadata, as real clients do, until it succeeds, its error is not retriable, or the retry time is over.
+    /// Repeats a request with fresh metadata, as real clients do, until it succeeds, its error is
+    /// not retriable, or the retry time is over.
     async fn with_retries<T, F: Future<Output = Result<T>>>(
         &self,
         attempt: impl Fn() -> F,

@@ -1,5 +1,5 @@
-//! `cargo xtask crash trials`: runs the crash tests of `crates/base/log` and `crates/cluster/metadata` with many seeds,
-//! optimized.
+//! `cargo xtask crash trials`: runs the crash tests of `crates/base/log` and
+//! `crates/cluster/metadata` with many seeds, optimized.
 //!
 //! Does not know what a trial is. It passes seeds to the tests, shows their output, and saves their
 //! figures.
@@ -53,8 +53,9 @@ const COMPACTION: TrialSuite = TrialSuite {
     env_prefix: "WALSER_COMPACTION",
 };
 
-/// Runs `cargo xtask crash trials`: seeded crash tests on a simulated disk, of the log, compaction and the metadata log.
-/// A complete run first checks that the tests catch deliberately planted bugs, and at the end saves its counts as JSON.
+/// Runs `cargo xtask crash trials`: seeded crash tests on a simulated disk, of the log, compaction
+/// and the metadata log. A complete run first checks that the tests catch deliberately planted
+/// bugs, and at the end saves its counts as JSON.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut trials = DEFAULT_TRIALS;
     let mut first_seed = 0;
@@ -168,7 +169,8 @@ impl TrialSuite {
         Ok(passed && lines.iter().any(|line| line.contains(" 1 passed")))
     }
 
-    /// Runs `trials` crash trials with consecutive seeds. Returns the JSON report that the test prints, or `None` if a trial failed.
+    /// Runs `trials` crash trials with consecutive seeds. Returns the JSON report that the test
+    /// prints, or `None` if a trial failed.
     fn run_trials(self, trials: u64, first_seed: u64) -> Result<Option<Value>> {
         println!(
             "-- {trials} trials of {}, starting with seed {first_seed}",
@@ -197,7 +199,8 @@ impl TrialSuite {
     }
 }
 
-/// Parses a test's line `planted: NAME; noticed by trial N: WHY`, which says that a deliberate bug was caught.
+/// Parses a test's line `planted: NAME; noticed by trial N: WHY`, which says that a deliberate bug
+/// was caught.
 fn parse_caught_bug(line: &str) -> Option<Value> {
     let (name, rest) = line
         .strip_prefix("planted: ")?
@@ -206,7 +209,8 @@ fn parse_caught_bug(line: &str) -> Option<Value> {
     Some(json!({ "bug": name, "noticed by trial": trial.parse::<u64>().ok()? }))
 }
 
-/// Runs the tests that match `filter`, and prints their output except for the JSON report. Returns whether they have passed, and all their lines.
+/// Runs the tests that match `filter`, and prints their output except for the JSON report. Returns
+/// whether they have passed, and all their lines.
 fn run_cargo_test(
     cargo_args: &[&str],
     filter: &str,

@@ -73,7 +73,8 @@ impl Architecture {
         (self.name != std::env::consts::ARCH).then(|| format!("{}-unknown-linux-gnu", self.name))
     }
 
-    /// Installs the compiler, C library and emulator for a cross build. Does nothing for this machine's architecture.
+    /// Installs the compiler, C library and emulator for a cross build. Does nothing for this
+    /// machine's architecture.
     pub(crate) fn install_cross_tools(self) -> Result<()> {
         let Some(target) = self.cross_target() else {
             return Ok(());
@@ -91,14 +92,16 @@ impl Architecture {
         packages::install(&[&self.compiler, &self.library, &self.emulator])
     }
 
-    /// Adds the target and linker of a cross build to a `cargo` command. Does nothing for this machine's architecture.
+    /// Adds the target and linker of a cross build to a `cargo` command. Does nothing for this
+    /// machine's architecture.
     pub(super) fn configure_cargo(self, cargo: &mut Command) {
         if let Some(target) = self.cross_target() {
             let linker = format!("target.{target}.linker='{}'", self.compiler.name);
             cargo.args(["--target", &target, "--config", &linker]);
             if self.name == "aarch64" {
-                // Position-independent code fills the offset table beyond the 32 KiB that glibc reaches. GNU's linker then
-                // fails, and lld makes a binary that crashes. A static binary for ARM64 has a fixed address anyway.
+                // Position-independent code fills the offset table beyond the 32 KiB that glibc
+                // reaches. GNU's linker then fails, and lld makes a binary that crashes. A static
+                // binary for ARM64 has a fixed address anyway.
                 let flags = format!("target.{target}.rustflags=['-Crelocation-model=static']");
                 cargo.args(["--config", &flags]);
             }

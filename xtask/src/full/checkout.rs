@@ -15,14 +15,16 @@ const WRITTEN_BY_CHECKS: [&str; 4] = [
     "docs/contract.md",
 ];
 
-/// The current commit, with a `+` if there are uncommitted changes or `XTASK_BINARY` names another broker.
+/// The current commit, with a `+` if there are uncommitted changes or `XTASK_BINARY` names another
+/// broker.
 pub(super) fn current_commit(root: &Path) -> Result<String> {
     let head = output(git(root).args(["rev-parse", "--short=8", "HEAD"]))?;
     let is_exact = matches_commit(root, &head) && std::env::var_os(BINARY_VARIABLE).is_none();
     Ok(if is_exact { head } else { format!("{head}+") })
 }
 
-/// Whether the working tree equals `commit`, apart from the files that checks write. False for a commit that git does not know, such as one with a `+`.
+/// Whether the working tree equals `commit`, apart from the files that checks write. False for a
+/// commit that git does not know, such as one with a `+`.
 pub(super) fn matches_commit(root: &Path, commit: &str) -> bool {
     let lists_nothing = |arguments: &[&str]| {
         let ignored = WRITTEN_BY_CHECKS.map(|path| format!(":!{path}"));

@@ -484,7 +484,8 @@ pub(super) fn find_by_name(name: &str) -> Result<&'static Step> {
     step.with_context(|| format!("no check {name}; --list names all"))
 }
 
-/// Runs the replication simulation test with `count` random schedules of messages, crashes and elections.
+/// Runs the replication simulation test with `count` random schedules of messages, crashes and
+/// elections.
 fn run_replication_schedules(count: u32) -> Result<ExitCode> {
     let mut test = Command::new("cargo");
     test.args(split_args(
@@ -503,7 +504,8 @@ fn run_replication_schedules(count: u32) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs clippy on the broker once for each comma-separated set of Cargo features, without the default ones.
+/// Runs clippy on the broker once for each comma-separated set of Cargo features, without the
+/// default ones.
 fn lint_feature_sets(feature_sets: &[&str]) -> Result<ExitCode> {
     for &features in feature_sets {
         let lint = [

@@ -1,7 +1,8 @@
-//! The record of the last run of each check: `docs/checks.md`. The page is its own storage, so its table is read back.
+//! The record of the last run of each check: `docs/checks.md`. The page is its own storage, so its
+//! table is read back.
 //!
-//! A run is added as soon as its check ends, under a lock. So several runs may share a checkout, and an interrupted one
-//! keeps its finished checks.
+//! A run is added as soon as its check ends, under a lock. So several runs may share a checkout,
+//! and an interrupted one keeps its finished checks.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -48,7 +49,8 @@ pub(super) fn read(root: &Path) -> Result<Runs> {
     }
 }
 
-/// Stores `run` as the last run of the check `name` in `docs/checks.md`. The page gets a row for each of `checks`.
+/// Stores `run` as the last run of the check `name` in `docs/checks.md`. The page gets a row for
+/// each of `checks`.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(super) fn add(root: &Path, checks: &[&str], name: &str, run: Run) -> Result<()> {
     let path = root.join(PAGE);

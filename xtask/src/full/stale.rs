@@ -17,9 +17,11 @@ const LONG_MINUTES: [(&str, u64); 7] = [
     ("portable", 20),
 ];
 
-/// The checks that have not passed on the current code: those without a record first, then the oldest run first.
+/// The checks that have not passed on the current code: those without a record first, then the
+/// oldest run first.
 ///
-/// A failed check waits for its turn like any other. Otherwise it could keep the rest from ever running.
+/// A failed check waits for its turn like any other. Otherwise it could keep the rest from ever
+/// running.
 pub(super) fn overdue<'a>(
     checks: &[&'a str],
     runs: &Runs,

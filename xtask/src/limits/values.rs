@@ -1,6 +1,7 @@
 //! Computes the value of a constant from its source text, and writes it with its unit.
 //!
-//! Knows numbers, `<<`, `+`, `*`, parentheses, other constants of the file, and a `Duration` of seconds or milliseconds.
+//! Knows numbers, `<<`, `+`, `*`, parentheses, other constants of the file, and a `Duration` of
+//! seconds or milliseconds.
 
 /// A constant as its source file has it.
 pub(super) struct Constant<'a> {
@@ -24,7 +25,8 @@ const MILLISECONDS: Units = &[
 const SECONDS: Units = &[(1, " s")];
 const COUNT: Units = &[(1, "")];
 
-/// Evaluates a constant, and formats it in the largest unit that divides it, such as `4 MiB`. The kind of unit follows from its type or its name. `None` if it cannot be evaluated.
+/// Evaluates a constant, and formats it in the largest unit that divides it, such as `4 MiB`. The
+/// kind of unit follows from its type or its name. `None` if it cannot be evaluated.
 pub(super) fn format_value(constant: &Constant<'_>, constants: &[Constant<'_>]) -> Option<String> {
     let has_word = |word| constant.name.split('_').any(|part| part == word);
     let units = if constant.expression.starts_with("Duration::") || has_word("MS") {
@@ -45,7 +47,8 @@ pub(super) fn format_value(constant: &Constant<'_>, constants: &[Constant<'_>]) 
     Some(format!("{}{unit}", with_commas(value / size)))
 }
 
-/// Evaluates a Rust expression of integers, `<<`, `+`, `*`, durations and other `constants`. A `Duration` counts in milliseconds. `None` for anything else.
+/// Evaluates a Rust expression of integers, `<<`, `+`, `*`, durations and other `constants`. A
+/// `Duration` counts in milliseconds. `None` for anything else.
 fn evaluate(text: &str, constants: &[Constant<'_>]) -> Option<u64> {
     let text = text.trim();
     // The operator that binds least is split first.

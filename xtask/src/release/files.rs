@@ -41,7 +41,8 @@ pub(super) struct Release<'a> {
 }
 
 impl Release<'_> {
-    /// Builds the tar archive, the Debian package, the Python wheel and the container image of one architecture.
+    /// Builds the tar archive, the Debian package, the Python wheel and the container image of one
+    /// architecture.
     pub(super) fn build_packages(&self) -> Result<()> {
         let name = format!("walser-{VERSION}-{}-linux", self.architecture.name);
         let unpacked = self.build_archive(&name)?;
@@ -57,7 +58,8 @@ impl Release<'_> {
             .save_image(&self.output_dir.join(format!("{name}-image.tar")), VERSION)
     }
 
-    /// Builds a reproducible `.tar.gz` with the binary, licences, systemd unit, man pages and shell completions. Returns the directory with its unpacked contents.
+    /// Builds a reproducible `.tar.gz` with the binary, licences, systemd unit, man pages and shell
+    /// completions. Returns the directory with its unpacked contents.
     fn build_archive(&self, name: &str) -> Result<PathBuf> {
         let stage = self.create_staging_dir("archive")?;
         let contents = stage.join(name);
@@ -142,7 +144,8 @@ impl Release<'_> {
         capture_stdout(pack.env("SOURCE_DATE_EPOCH", self.commit_time)).map(drop)
     }
 
-    /// Builds the Python wheel from the unpacked archive, with tools in a fresh virtual environment. `pack_wheel.py` says why maturin does not pack it.
+    /// Builds the Python wheel from the unpacked archive, with tools in a fresh virtual
+    /// environment. `pack_wheel.py` says why maturin does not pack it.
     fn build_wheel(&self, archive: &Path) -> Result<()> {
         let project = self.root.join("packaging/python");
         let venv = self.create_staging_dir("wheel-tools")?;

@@ -1,4 +1,5 @@
-//! The licences of what the binary contains beside Walser's own code. Most of them ask to be passed on with it.
+//! The licences of what the binary contains beside Walser's own code. Most of them ask to be passed
+//! on with it.
 #![expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,8 @@ The console contains Preact, Copyright (c) 2015-present Jason Miller, under the 
 const LGPL: &str = "/usr/share/common-licenses/LGPL-2.1";
 const LICENCE_FILE_PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "UNLICENSE"];
 
-/// Renders the third-party notices of a release: each linked crate with its licence, and then each distinct licence text once.
+/// Renders the third-party notices of a release: each linked crate with its licence, and then each
+/// distinct licence text once.
 pub(super) fn render(root: &Path, architecture: Architecture) -> Result<String> {
     let target = format!("{}-unknown-linux-gnu", architecture.name);
     let cargo = |arguments: &str| {
@@ -76,7 +78,8 @@ pub(super) fn render(root: &Path, architecture: Architecture) -> Result<String> 
     Ok(notices)
 }
 
-/// Finds the licence files of a crate. Also looks in subdirectories, where a crate keeps the C library that it wraps.
+/// Finds the licence files of a crate. Also looks in subdirectories, where a crate keeps the C
+/// library that it wraps.
 fn licence_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory)? {

@@ -30,8 +30,9 @@ fn with_thousands_separators(number: u64) -> String {
     text
 }
 
-/// Renders the reliability page by replacing each `{/pointer}` in the template with that value of `results`.
-/// Fails if a run has missed its deliberately planted bug or has found problems, because the page says otherwise.
+/// Renders the reliability page by replacing each `{/pointer}` in the template with that value of
+/// `results`. Fails if a run has missed its deliberately planted bug or has found problems, because
+/// the page says otherwise.
 pub(super) fn render(results: &Value) -> Result<String> {
     for pointer in PLANTED_BUG_RUNS {
         ensure!(

@@ -1,9 +1,11 @@
-//! The shape inside the crates: no files import each other in a circle, no part gets the whole broker, the
-//! connections of protocols other than Kafka reach the cluster only through an agent, and the gateway names no protocol.
+//! The shape inside the crates: no files import each other in a circle, no part gets the whole
+//! broker, the connections of protocols other than Kafka reach the cluster only through an agent,
+//! and the gateway names no protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In this crate, a module and the files of its folder count as one. Those of `partition` hold the methods of one struct.
+/// In this crate, a module and the files of its folder count as one. Those of `partition` hold the
+/// methods of one struct.
 const CHECKED_BY_FOLDER: &str = "crates/cluster/replication";
 
 /// The files of `broker` that build the whole, or answer for it.
@@ -23,7 +25,8 @@ const AROUND_THE_GATEWAY: [&str; 10] = [
     "local_node_caller",
 ];
 
-/// The parts of a protocol or an application that may use its driver. All others only serve connections.
+/// The parts of a protocol or an application that may use its driver. All others only serve
+/// connections.
 const WITH_DRIVER: [&str; 12] = [
     "driver",
     "session",
@@ -42,8 +45,9 @@ const WITH_DRIVER: [&str; 12] = [
 /// No name in the gateway's code has one of these.
 const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledger::"];
 
-/// Reports violations of the crates' inner structure: import cycles between modules, protocol names in the gateway crate, and code that names an internal type which would give it more access than it needs.
-/// Takes the path and the text of every source file.
+/// Reports violations of the crates' inner structure: import cycles between modules, protocol names
+/// in the gateway crate, and code that names an internal type which would give it more access than
+/// it needs. Takes the path and the text of every source file.
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     let mut problems = Vec::new();
     let crates = sources
@@ -114,8 +118,9 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     problems
 }
 
-/// Whether `file` serves clients' connections, and so must reach the cluster only through permission checks.
-/// That holds for the HTTP crate, and for each protocol or application but Kafka, except for its modules in `WITH_DRIVER`.
+/// Whether `file` serves clients' connections, and so must reach the cluster only through
+/// permission checks. That holds for the HTTP crate, and for each protocol or application but
+/// Kafka, except for its modules in `WITH_DRIVER`.
 fn serves_connections(file: &str) -> bool {
     let Some((crate_dir, relative_path)) = file.split_once("/src/") else {
         return false;
@@ -169,7 +174,8 @@ fn expand_import_groups(code: &str) -> String {
     text + rest
 }
 
-/// Maps each module of a crate to the modules that its paths refer to. `files` maps each module's path to its code.
+/// Maps each module of a crate to the modules that its paths refer to. `files` maps each module's
+/// path to its code.
 fn import_graph(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
     let imports_of = |importer: &str, code: &str| {
         let code = expand_import_groups(code);
@@ -216,7 +222,8 @@ fn import_graph(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&st
         .collect()
 }
 
-/// Merges each module of an import graph into its top-level module, and drops the imports within one.
+/// Merges each module of an import graph into its top-level module, and drops the imports within
+/// one.
 fn merge_submodules<'a>(
     imports: BTreeMap<&'a str, BTreeSet<&'a str>>,
 ) -> BTreeMap<&'a str, BTreeSet<&'a str>> {

@@ -1,4 +1,5 @@
-//! README's first command and the tests of each protocol share their build with `cargo test --workspace`.
+//! README's first command and the tests of each protocol share their build with
+//! `cargo test --workspace`.
 //!
 //! They do so while cargo gives each crate the same features for all of these commands.
 
@@ -18,7 +19,8 @@ const BUILDS: [&str; 6] = [
     "--package walser-rocketmq",
 ];
 
-/// Reports each crate that one of the everyday cargo commands would compile again, because it gets other features than in a build of the workspace.
+/// Reports each crate that one of the everyday cargo commands would compile again, because it gets
+/// other features than in a build of the workspace.
 pub(super) fn check(root: &Path) -> Result<Vec<String>> {
     let workspace = cargo_tree(root, "--workspace")?;
     let mut problems = Vec::new();

@@ -5,8 +5,9 @@ pub(super) const TABLE: &str = "compat/faults/contract/ways/table.py";
 const PROTOCOLS: &str = "crates/cluster/config/src/protocols.rs";
 const INTERNAL_TOPICS: &str = "crates/cluster/metadata/src/internal.rs";
 
-/// Reports each protocol and each internal topic that the delivery contract's tests do not cover. Those tests call a path of a message through the broker a "way".
-/// Takes the text of their Python [`TABLE`], and the path and the text of every Rust source file.
+/// Reports each protocol and each internal topic that the delivery contract's tests do not cover.
+/// Those tests call a path of a message through the broker a "way". Takes the text of their Python
+/// [`TABLE`], and the path and the text of every Rust source file.
 pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     let (constants, ways) = table.split_once("\nclass Way").unwrap_or((table, ""));
     let mut problems = Vec::new();

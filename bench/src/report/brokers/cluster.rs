@@ -18,7 +18,8 @@ use crate::machine::{now, sleep};
 /// The address of every node and controller.
 const HOST: &str = "127.0.0.1";
 
-/// Starts `count` nodes of a program with their data below `dir`, and waits until each lists all of them as brokers. A single node is also pinned to its core.
+/// Starts `count` nodes of a program with their data below `dir`, and waits until each lists all of
+/// them as brokers. A single node is also pinned to its core.
 pub(crate) fn start(
     programs: &ProgramPaths,
     program: Program,
@@ -70,7 +71,8 @@ pub(crate) fn start(
     Ok(nodes)
 }
 
-/// Starts one of `count` nodes, for the first time or again, with the settings that make it a member of the cluster.
+/// Starts one of `count` nodes, for the first time or again, with the settings that make it a
+/// member of the cluster.
 pub(crate) fn spawn(
     programs: &ProgramPaths,
     program: Program,

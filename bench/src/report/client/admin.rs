@@ -1,4 +1,5 @@
-//! Admin requests: adding partitions, changing a setting, and reading the size of a topic or of the cluster.
+//! Admin requests: adding partitions, changing a setting, and reading the size of a topic or of the
+//! cluster.
 
 use anyhow::{Context, Result};
 use wire::Str;

@@ -63,9 +63,11 @@ enum SyncScope {
     FileSystem,
 }
 
-/// Measures how many of a workload's batches per second the disk under `dir` can make durable, without a broker.
+/// Measures how many of a workload's batches per second the disk under `dir` can make durable,
+/// without a broker.
 ///
-/// Each connection keeps a fixed number of requests in flight, so one sync can cover at most those. Within that limit, the best strategy counts: buffered or direct I/O, with one writer or several.
+/// Each connection keeps a fixed number of requests in flight, so one sync can cover at most those.
+/// Within that limit, the best strategy counts: buffered or direct I/O, with one writer or several.
 pub(crate) fn measure_device_limits(dir: &Path, workload: &Workload) -> Result<DeviceLimits> {
     let Mode::Produce {
         arrivals: Arrivals::Closed { window },
@@ -99,7 +101,9 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    /// Finds the most batches per second that the disk can make durable. Tries buffered and direct I/O with ever more writers, until neither gains, and then measures the best strategy for longer.
+    /// Finds the most batches per second that the disk can make durable. Tries buffered and direct
+    /// I/O with ever more writers, until neither gains, and then measures the best strategy for
+    /// longer.
     fn best_rate(&self, mode: FileMode) -> Result<f64> {
         let mut best = (0.0_f64, None);
         let mut writers = 1;
@@ -141,7 +145,8 @@ impl DiskProbe {
             .max(trial_rate))
     }
 
-    /// Measures a strategy briefly. If it beats `best`, a rate with its strategy, replaces that and returns true.
+    /// Measures a strategy briefly. If it beats `best`, a rate with its strategy, replaces that and
+    /// returns true.
     fn try_strategy(
         &self,
         strategy: WriteStrategy,
@@ -157,7 +162,8 @@ impl DiskProbe {
         Ok(is_better)
     }
 
-    /// Measures the durable batches per second with one write strategy. `None` if the file system does not support direct I/O.
+    /// Measures the durable batches per second with one write strategy. `None` if the file system
+    /// does not support direct I/O.
     fn batch_rate(&self, strategy: WriteStrategy, time: Duration) -> Result<Option<f64>> {
         let batches_in_flight = self
             .in_flight
@@ -187,7 +193,8 @@ impl DiskProbe {
         self.dir.join("device-limit-growing")
     }
 
-    /// Opens `files` files for a write strategy: new ones that will grow, or preallocated ones to overwrite. `None` if the file system rejects direct I/O.
+    /// Opens `files` files for a write strategy: new ones that will grow, or preallocated ones to
+    /// overwrite. `None` if the file system rejects direct I/O.
     fn open_files(&self, strategy: WriteStrategy, files: usize) -> Result<Option<Vec<File>>> {
         let is_growing = strategy.mode == FileMode::Growing;
         let mut options = OpenOptions::new();

@@ -75,8 +75,9 @@ impl ScanStats {
 }
 
 impl BenchmarkSession {
-    /// Measures how a consumer that scans an old backlog from the disk affects the latency of consumers at the log's end.
-    /// Reserves memory so that only `cache_bytes` remain for the page cache. Walser is also measured with every batch synced, which is its default.
+    /// Measures how a consumer that scans an old backlog from the disk affects the latency of
+    /// consumers at the log's end. Reserves memory so that only `cache_bytes` remain for the page
+    /// cache. Walser is also measured with every batch synced, which is its default.
     pub(super) fn measure_backlog(
         &self,
         program: Program,
@@ -135,7 +136,8 @@ impl BenchmarkSession {
         Ok(metrics)
     }
 
-    /// Measures the end-to-end latency of consumers at the log's end twice: alone, and while another consumer scans the topic `backlog`. Returns what that scan has read.
+    /// Measures the end-to-end latency of consumers at the log's end twice: alone, and while
+    /// another consumer scans the topic `backlog`. Returns what that scan has read.
     fn measure_tail_latency(
         &self,
         broker: &BrokerProcess,
@@ -179,7 +181,8 @@ fn backlog_topic(index: usize) -> String {
     format!("backlog-{index}")
 }
 
-/// Reads `topic` from its start again and again for `seconds`, with the lowest priority. Returns how much it has read, and how much of that the broker read from the disk.
+/// Reads `topic` from its start again and again for `seconds`, with the lowest priority. Returns
+/// how much it has read, and how much of that the broker read from the disk.
 fn scan_backlog(
     broker: &BrokerProcess,
     topic: &str,

@@ -62,7 +62,8 @@ struct CompactionStats {
 }
 
 impl BenchmarkSession {
-    /// Measures the speed of log compaction on an otherwise idle broker, and then how a running compaction affects a producer's latency.
+    /// Measures the speed of log compaction on an otherwise idle broker, and then how a running
+    /// compaction affects a producer's latency.
     pub(super) fn measure_compaction(
         &self,
         program: Program,
@@ -154,7 +155,8 @@ impl BenchmarkSession {
     }
 }
 
-/// Turns on compaction for a topic, and waits until its size has stopped changing. Returns only after `may_end` is set.
+/// Turns on compaction for a topic, and waits until its size has stopped changing. Returns only
+/// after `may_end` is set.
 fn compact(broker: &BrokerProcess, topic: &str, may_end: &AtomicBool) -> Result<CompactionStats> {
     let mut client = Client::connect(broker.address)?;
     let bytes_before = client.topic_bytes(topic)?;
@@ -194,7 +196,8 @@ fn compact(broker: &BrokerProcess, topic: &str, may_end: &AtomicBool) -> Result<
     }
 }
 
-/// Creates a topic with one partition, and writes `bytes` bytes of records with repeating keys to it.
+/// Creates a topic with one partition, and writes `bytes` bytes of records with repeating keys to
+/// it.
 fn write_keyed_records(
     broker: &BrokerProcess,
     topic: &str,

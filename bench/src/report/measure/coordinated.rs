@@ -28,7 +28,8 @@ const GROUP_KEY_TYPE: i8 = 0;
 const TRANSACTION_KEY_TYPE: i8 = 1;
 
 impl BenchmarkSession {
-    /// Measures transactions, a share group or a rebalance on a running broker, with a new topic that it deletes afterwards.
+    /// Measures transactions, a share group or a rebalance on a running broker, with a new topic
+    /// that it deletes afterwards.
     pub(super) fn measure_coordinator_task(
         &self,
         broker: &BrokerProcess,
@@ -56,7 +57,8 @@ impl BenchmarkSession {
         metrics.and_then(|metrics| deleted.map(|()| metrics))
     }
 
-    /// Runs a coordinator benchmark, with the broker pinned to its core. Kafka first gets an unmeasured run to warm up its JVM.
+    /// Runs a coordinator benchmark, with the broker pinned to its core. Kafka first gets an
+    /// unmeasured run to warm up its JVM.
     fn run_task(&self, broker: &BrokerProcess, name: &str, task: Task) -> Result<Metrics> {
         if matches!(task, Task::Queue { .. }) {
             queue::write_backlog(broker)?;
@@ -136,7 +138,8 @@ fn run_in_parallel<C: Send, T: Send>(
     })
 }
 
-/// Repeats `send` while the error code that it returns says that the coordinator is not ready. `operation` names the request in errors.
+/// Repeats `send` while the error code that it returns says that the coordinator is not ready.
+/// `operation` names the request in errors.
 fn retry_transient<T>(operation: &str, mut send: impl FnMut() -> Result<(i16, T)>) -> Result<T> {
     const TRANSIENT_ERRORS: [ErrorCode; 5] = [
         ErrorCode::CoordinatorLoadInProgress,

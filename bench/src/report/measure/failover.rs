@@ -44,8 +44,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 impl BenchmarkSession {
-    /// Starts a cluster, and kills and restarts one node after the other. Measures for how long a partition accepts no writes after each kill.
-    /// If `idle_seconds` is not zero, it first measures the CPU use of the idle nodes.
+    /// Starts a cluster, and kills and restarts one node after the other. Measures for how long a
+    /// partition accepts no writes after each kill. If `idle_seconds` is not zero, it first
+    /// measures the CPU use of the idle nodes.
     #[expect(clippy::cast_precision_loss, reason = "the number of kills is small")]
     pub(super) fn measure_failover(
         &self,
@@ -136,7 +137,8 @@ struct ProbeWriters {
 }
 
 impl ProbeWriters {
-    /// Starts a thread that keeps writing to one partition, for some partitions that are spread evenly over the topic.
+    /// Starts a thread that keeps writing to one partition, for some partitions that are spread
+    /// evenly over the topic.
     fn start(nodes: &[BrokerProcess], partitions: u32) -> Result<ProbeWriters> {
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
         let mut probes = ProbeWriters {
@@ -156,7 +158,8 @@ impl ProbeWriters {
         Ok(probes)
     }
 
-    /// Waits until all probed partitions acknowledge writes again after a kill, and returns the longest gap between two acknowledgements.
+    /// Waits until all probed partitions acknowledge writes again after a kill, and returns the
+    /// longest gap between two acknowledgements.
     fn pause_since(&self, killed_at: Instant) -> Result<Duration> {
         loop {
             sleep(WRITE_INTERVAL);
@@ -197,7 +200,8 @@ fn longest_gap(killed_at: Instant, acks: &[Instant]) -> Option<Duration> {
     gaps.max().filter(|_| later.len() >= RECOVERY_ACKS)
 }
 
-/// Sends `frame` to one partition until `stop` is set, and records the time of each acknowledgement. After an error, it tries the next node, which may be the new leader.
+/// Sends `frame` to one partition until `stop` is set, and records the time of each
+/// acknowledgement. After an error, it tries the next node, which may be the new leader.
 fn write_until_stopped(
     addresses: &[SocketAddr],
     frame: &Frame,

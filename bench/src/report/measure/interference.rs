@@ -24,7 +24,8 @@ pub(super) struct LatencySamples {
 }
 
 impl LatencySamples {
-    /// Runs the load once, and adds the latencies that `select` takes from its outcome. Also adds the CPU time that the hypervisor withheld.
+    /// Runs the load once, and adds the latencies that `select` takes from its outcome. Also adds
+    /// the CPU time that the hypervisor withheld.
     pub(super) fn add(
         &mut self,
         load: &Workload,
@@ -40,8 +41,9 @@ impl LatencySamples {
     }
 }
 
-/// Measures how other work disturbs a load. `measure` runs the load once alone and once beside that work, and is called several times.
-/// Adds the median p50 and p99 of both cases to `metrics`, and the ratio of the p99s.
+/// Measures how other work disturbs a load. `measure` runs the load once alone and once beside that
+/// work, and is called several times. Adds the median p50 and p99 of both cases to `metrics`, and
+/// the ratio of the p99s.
 pub(super) fn compare_interference(
     metrics: &mut Metrics,
     prefix: &str,

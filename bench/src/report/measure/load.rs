@@ -37,8 +37,8 @@ pub(super) fn topic_settings(
     program: Program,
     durability: Durability,
 ) -> &'static [(&'static str, &'static str)] {
-    // Both programs keep records, and free the memory of deleted ones, at the same times. A write to memory that was never
-    // used costs a virtual machine more than twice as much.
+    // Both programs keep records, and free the memory of deleted ones, at the same times. A write
+    // to memory that was never used costs a virtual machine more than twice as much.
     const RETENTION: (&str, &str) = ("retention.ms", "604800000");
     const NO_DELAY: (&str, &str) = ("file.delete.delay.ms", "0");
     match (program, durability) {
@@ -60,8 +60,9 @@ pub(super) fn create_topic(
     create_topic_with_probe(nodes.as_ref(), partitions, durability, OLD_TIMESTAMP)
 }
 
-/// Creates the benchmark's topic with a replica on each node, and waits until it is writable.
-/// A single node proves that by acknowledging a record with the timestamp `probe_time` in each partition. A cluster has to have all replicas in sync.
+/// Creates the benchmark's topic with a replica on each node, and waits until it is writable. A
+/// single node proves that by acknowledging a record with the timestamp `probe_time` in each
+/// partition. A cluster has to have all replicas in sync.
 pub(super) fn create_topic_with_probe(
     nodes: &[BrokerProcess],
     partitions: u32,
@@ -152,8 +153,9 @@ pub(super) fn send_until_acked(client: &mut Client, frame: &Frame) -> Result<()>
     }
 }
 
-/// Runs the load generator on its own thread. Returns its outcome, and the CPU time and memory that the nodes have used in the measured time.
-/// The generator gets a core of its own, unless a cluster needs all of them.
+/// Runs the load generator on its own thread. Returns its outcome, and the CPU time and memory that
+/// the nodes have used in the measured time. The generator gets a core of its own, unless a cluster
+/// needs all of them.
 pub(super) fn run_load(
     workload: &Workload,
     nodes: impl AsRef<[BrokerProcess]>,
@@ -204,7 +206,8 @@ pub(super) fn run_load(
     })
 }
 
-/// Converts an error of the load generator. If it has rejected the run because of error responses, adds their counts.
+/// Converts an error of the load generator. If it has rejected the run because of error responses,
+/// adds their counts.
 pub(super) fn explain_error(error: BenchError) -> anyhow::Error {
     match &error {
         BenchError::Refused { outcome, .. } if !outcome.errors.is_empty() => {

@@ -41,7 +41,8 @@ impl LogFiller {
         })
     }
 
-    /// Writes a batch of `records` records to each partition, or to as many as `timeout` allows. Each request has about a megabyte.
+    /// Writes a batch of `records` records to each partition, or to as many as `timeout` allows.
+    /// Each request has about a megabyte.
     pub(super) fn write(&mut self, records: u64, timeout: Duration) -> Result<()> {
         let started_at = now();
         let per_request = usize::try_from(

@@ -11,7 +11,8 @@ use crate::usage::Footprint;
 /// Metrics by name.
 pub(super) type Metrics = BTreeMap<String, f64>;
 
-/// Computes the named metrics of a benchmark run: throughput, latency, and the broker's CPU time per unit of work. A ratio of something that was not counted is left out.
+/// Computes the named metrics of a benchmark run: throughput, latency, and the broker's CPU time
+/// per unit of work. A ratio of something that was not counted is left out.
 #[expect(
     clippy::cast_precision_loss,
     reason = "counts of a run are far below 2^53"
@@ -89,7 +90,8 @@ pub(super) fn compute_metrics(outcome: &Outcome, resources: &ResourceUsage) -> M
     metrics
 }
 
-/// Adds the rates that the disk alone can make durable, with overwritten and with growing files, and the fraction of each that the broker has reached.
+/// Adds the rates that the disk alone can make durable, with overwritten and with growing files,
+/// and the fraction of each that the broker has reached.
 pub(super) fn add_device_limits(metrics: &mut Metrics, limits: DeviceLimits) {
     let metric = |name: &str| metrics.get(name).copied().unwrap_or(0.0);
     let broker_rate = metric("requests_per_second");

@@ -45,8 +45,9 @@ const WARM_UP_SECONDS: f64 = 0.5;
 const SYNCED_METRICS: [&str; 3] = ["mb_per_second", "ack_p50_us", "ack_p99_us"];
 
 impl BenchmarkSession {
-    /// Measures what `count` partitions cost a new broker: the time to create them, their memory and CPU while idle, and the throughput of writing to all of them.
-    /// Walser is measured both with and without a sync of each batch.
+    /// Measures what `count` partitions cost a new broker: the time to create them, their memory
+    /// and CPU while idle, and the throughput of writing to all of them. Walser is measured both
+    /// with and without a sync of each batch.
     #[expect(clippy::cast_precision_loss, reason = "counts of partitions are small")]
     pub(super) fn measure_partitions(
         &self,
@@ -152,7 +153,8 @@ impl BenchmarkSession {
     }
 }
 
-/// Creates the topic with `count` partitions, and waits until each of them responds. Grows it in steps, because Kafka limits the size of an admin request.
+/// Creates the topic with `count` partitions, and waits until each of them responds. Grows it in
+/// steps, because Kafka limits the size of an admin request.
 pub(super) fn create_partitions(
     broker: &BrokerProcess,
     count: u32,

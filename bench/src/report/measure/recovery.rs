@@ -33,7 +33,8 @@ const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl BenchmarkSession {
-    /// Measures how long a broker with `partitions` partitions and `bytes` of data takes to serve again, after a kill and after a clean stop.
+    /// Measures how long a broker with `partitions` partitions and `bytes` of data takes to serve
+    /// again, after a kill and after a clean stop.
     pub(super) fn measure_recovery(
         &self,
         program: Program,
@@ -88,8 +89,9 @@ impl BenchmarkSession {
         Ok(metrics)
     }
 
-    /// Restarts the broker on its existing data, and times its first connection, its first acknowledgement and the responses of all partitions.
-    /// Fails unless each partition ends where `filler` had its last acknowledgement.
+    /// Restarts the broker on its existing data, and times its first connection, its first
+    /// acknowledgement and the responses of all partitions. Fails unless each partition ends where
+    /// `filler` had its last acknowledgement.
     fn restart_and_verify(
         &self,
         program: Program,

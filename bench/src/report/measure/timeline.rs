@@ -1,7 +1,8 @@
 //! Where the slow requests of a cluster wait.
 //!
-//! With `--log-level timeline=trace`, a node logs each step of a batch and each piece of work on its disk. This joins
-//! those lines with the times that the generator has noted. The logging itself slows the nodes down.
+//! With `--log-level timeline=trace`, a node logs each step of a batch and each piece of work on
+//! its disk. This joins those lines with the times that the generator has noted. The logging itself
+//! slows the nodes down.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,7 +19,8 @@ use crate::machine::sleep;
 use crate::scenarios::{NODES, Scenario, TOPIC, Work};
 use crate::storage::Storage;
 
-/// The waits of a request. The leader syncs beside the next three, and the others follow each other.
+/// The waits of a request. The leader syncs beside the next three, and the others follow each
+/// other.
 const STAGES: [&str; 6] = [
     "socket and append",
     "the leader's sync",
@@ -40,7 +42,8 @@ struct Timeline {
     work: BTreeMap<String, Vec<(i64, i64)>>,
 }
 
-/// Shows where the slowest Produce requests wait. Runs each load on a new cluster that traces every step of a batch, and joins those traces with the load generator's times.
+/// Shows where the slowest Produce requests wait. Runs each load on a new cluster that traces every
+/// step of a batch, and joins those traces with the load generator's times.
 pub(crate) fn run(
     programs: &ProgramPaths,
     scratch: &Path,
@@ -104,7 +107,8 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Records the intervals in which a thread that only sleeps did not run, until `is_done`. The host of a virtual machine may withhold its processors.
+/// Records the intervals in which a thread that only sleeps did not run, until `is_done`. The host
+/// of a virtual machine may withhold its processors.
 fn watch_machine_pauses(is_done: &AtomicBool) -> Timeline {
     let mut gaps = Vec::new();
     let mut previous = jiff::Timestamp::now().as_microsecond();
@@ -134,7 +138,8 @@ impl Timeline {
         timeline
     }
 
-    /// Parses a trace line of a broker: either a piece of disk work with its duration, or a step that a partition has reached up to an end offset. `None` for any other line.
+    /// Parses a trace line of a broker: either a piece of disk work with its duration, or a step
+    /// that a partition has reached up to an end offset. `None` for any other line.
     fn parse_line(&mut self, line: &str) -> Option<()> {
         let (time, rest) = line.split_once(" TRACE timeline: ")?;
         let time_us = time.parse::<jiff::Timestamp>().ok()?.as_microsecond();
@@ -168,7 +173,8 @@ impl Timeline {
     }
 }
 
-/// How many microseconds an acknowledged batch has spent in each of [`STAGES`], from the traces of the leader and the slowest follower. `None` if a step is not in the traces.
+/// How many microseconds an acknowledged batch has spent in each of [`STAGES`], from the traces of
+/// the leader and the slowest follower. `None` if a step is not in the traces.
 fn stage_durations(batch: &AckedBatch, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
     let (leader, appended) = nodes
         .iter()
@@ -192,7 +198,8 @@ fn stage_durations(batch: &AckedBatch, nodes: &[Timeline]) -> Option<[i64; STAGE
     ])
 }
 
-/// Renders two Markdown tables that compare the slowest 1 % of requests with the others: the mean time in each stage, and how often a request overlaps each kind of disk work.
+/// Renders two Markdown tables that compare the slowest 1 % of requests with the others: the mean
+/// time in each stage, and how often a request overlaps each kind of disk work.
 fn render_tables(mut acks: Vec<AckedBatch>, nodes: &[Timeline]) -> Result<String> {
     acks.sort_by_key(|batch| batch.answered_us - batch.sent_us);
     let (others, slow) = acks.split_at(acks.len() * 99 / 100);

@@ -6,7 +6,9 @@ use crate::plot::{self, Bar, Chart, Line, MedianRange, Panel};
 use crate::results::Results;
 use crate::scenarios::{PARTITION_COUNTS, SYNCED_CELLS, SYNCED_CONNECTIONS, SYNCED_SIZES};
 
-/// Plots the throughput with a sync before each acknowledgement against the batch size, beside the limits of the disk alone. One SVG chart for each number of connections, or `None` without results.
+/// Plots the throughput with a sync before each acknowledgement against the batch size, beside the
+/// limits of the disk alone. One SVG chart for each number of connections, or `None` without
+/// results.
 pub(super) fn synced_throughput_plot(results: &Results) -> Option<String> {
     let mut charts = Vec::new();
     for (column, connections) in SYNCED_CONNECTIONS.into_iter().enumerate() {
@@ -74,7 +76,8 @@ pub(super) fn synced_throughput_plot(results: &Results) -> Option<String> {
     })
 }
 
-/// Plots creation time, memory, throughput and open files against the number of partitions, as SVG. `None` without results.
+/// Plots creation time, memory, throughput and open files against the number of partitions, as SVG.
+/// `None` without results.
 pub(super) fn partition_cost_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str, &str); 4] = [
         ("create_ms", "Creation", "milliseconds per partition"),
@@ -126,7 +129,8 @@ pub(super) fn partition_cost_plot(results: &Results) -> Option<String> {
         .then(|| plot::line_charts("From 1 to 100,000 partitions", subtitle, &charts))
 }
 
-/// Plots the time until the first acknowledgement after a kill and after a clean stop, as SVG. `None` without results.
+/// Plots the time until the first acknowledgement after a kill and after a clean stop, as SVG.
+/// `None` without results.
 pub(super) fn recovery_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str); 2] = [
         (

@@ -12,7 +12,8 @@ pub(crate) enum Task {
     Transactions { partitions: u32 },
     /// A share group reads and accepts a backlog.
     Queue { members: u32 },
-    /// A group of the new protocol forms, with one partition for each member. Then one member leaves.
+    /// A group of the new protocol forms, with one partition for each member. Then one member
+    /// leaves.
     Rebalance { members: u32 },
 }
 

@@ -51,7 +51,8 @@ pub(crate) const SYNCED_CELLS: [[(&str, &str); 3]; 4] = [
     ],
 ];
 
-/// The names and titles of the synced scenarios that keep as many requests in flight as a Java producer does by default.
+/// The names and titles of the synced scenarios that keep as many requests in flight as a Java
+/// producer does by default.
 const SYNCED_IN_FLIGHT: [(&str, &str); 2] = [
     ("synced-1k-100c-5", "1 KB, 100 connections, 5 in flight"),
     ("synced-16k-100c-5", "16 KB, 100 connections, 5 in flight"),
@@ -79,7 +80,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     all
 }
 
-/// The scenarios that sync each batch before its acknowledgement, for each batch size and number of connections.
+/// The scenarios that sync each batch before its acknowledgement, for each batch size and number of
+/// connections.
 fn synced() -> Vec<Scenario> {
     const SHOWN: &[DisplayedMetric] = &[
         metric("requests_per_second", "acknowledgements", "acks/s"),

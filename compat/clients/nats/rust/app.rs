@@ -59,7 +59,8 @@ struct Scene {
 }
 
 impl Scene {
-    /// Waits until the caller's node knows a client's subscriptions. The client's `flush` only empties its buffer.
+    /// Waits until the caller's node knows a client's subscriptions. The client's `flush` only
+    /// empties its buffer.
     async fn settle(&self, client: &Client) -> Result {
         let subject = format!("probe{}", client.new_inbox());
         let mut probes = client.subscribe(subject.clone()).await?;

@@ -1,6 +1,7 @@
 //! The application for the Rust client; apps.py describes it.
 //!
-//! The client has no push consumer, recall or priority. A failed message comes again when its lease ends.
+//! The client has no push consumer, recall or priority. A failed message comes again when its lease
+//! ends.
 
 use std::collections::HashMap;
 use std::error::Error;

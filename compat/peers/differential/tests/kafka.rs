@@ -1,10 +1,12 @@
 //! Compares every message of `wire`, in every version, with Apache Kafka's own Java classes.
 //!
-//! It works both ways, for every message in Kafka's jar. We decode a message that Kafka has encoded, and
-//! encode it to the same bytes; Kafka does the same with ours. The fields have the same names and values.
-//! The tables agree too: keys, names, stable versions, and versions of the headers.
+//! It works both ways, for every message in Kafka's jar. We decode a message that Kafka has
+//! encoded, and encode it to the same bytes; Kafka does the same with ours. The fields have the
+//! same names and values. The tables agree too: keys, names, stable versions, and versions of the
+//! headers.
 //!
-//! Kafka's side is `java/Codec.java`. `kafka.py` installs, compiles and runs it; the test fails if it cannot.
+//! Kafka's side is `java/Codec.java`. `kafka.py` installs, compiles and runs it; the test fails if
+//! it cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -13,12 +13,12 @@ thread_local! {
     static PEAK: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts the memory of this thread. `realloc` is the default one, which holds both blocks while it copies:
-/// no allocator needs more.
+/// Counts the memory of this thread. `realloc` is the default one, which holds both blocks while it
+/// copies: no allocator needs more.
 struct Counting;
 
-// SAFETY: every call is passed to the system's allocator with the same arguments. The counters are plain
-// numbers in thread-local memory, which needs no allocation.
+// SAFETY: every call is passed to the system's allocator with the same arguments. The counters are
+// plain numbers in thread-local memory, which needs no allocation.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = NOW.try_with(|now| {
@@ -97,8 +97,8 @@ fn the_allocator_counts() {
     assert_eq!(sum, 1000);
 }
 
-/// A billion declared entries at every position of a message. Nothing is allocated by a declared length, so
-/// even the smallest budget is enough.
+/// A billion declared entries at every position of a message. Nothing is allocated by a declared
+/// length, so even the smallest budget is enough.
 #[test]
 fn a_declared_length_allocates_nothing() {
     struct Each;

@@ -1,8 +1,8 @@
 //! Compares every message of `wire`, in every version, with the `kafka-protocol` crate.
 //!
-//! We encode a random message, and the crate decodes and encodes it. The bytes must be the same, and decode
-//! to the same message. [`NOT_THEIRS`] lists the versions that the crate lacks; the list must be exact, so
-//! none is left out silently. `tests/kafka.rs` covers them all.
+//! We encode a random message, and the crate decodes and encodes it. The bytes must be the same,
+//! and decode to the same message. [`NOT_THEIRS`] lists the versions that the crate lacks; the list
+//! must be exact, so none is left out silently. `tests/kafka.rs` covers them all.
 
 use bytes::BytesMut;
 use kafka_protocol::messages as theirs;

@@ -1,4 +1,5 @@
-//! An agent's operations on applications and templates, and the permissions of all operations on notices.
+//! An agent's operations on applications and templates, and the permissions of all operations on
+//! notices.
 
 use crate::agent::NotifyAgent;
 use std::collections::BTreeMap;
@@ -17,7 +18,9 @@ use crate::input::{Data, values_as_text};
 use crate::views::{App, Channel, Template};
 
 impl LedgerClient {
-    /// Fails unless the application may deliver notifications of `template` through all the channels in `names`, such as webhooks or mail. A channel of another application gets the same error as a missing one, so that its existence stays hidden.
+    /// Fails unless the application may deliver notifications of `template` through all the
+    /// channels in `names`, such as webhooks or mail. A channel of another application gets the
+    /// same error as a missing one, so that its existence stays hidden.
     pub(crate) fn require_channels(
         &self,
         app: &str,
@@ -68,7 +71,8 @@ impl NotifyAgent {
         )
     }
 
-    /// Looks up the notification application `name`. Fails if it does not exist, or if the caller lacks the permission for `action` on it.
+    /// Looks up the notification application `name`. Fails if it does not exist, or if the caller
+    /// lacks the permission for `action` on it.
     pub(crate) fn authorized_app(
         &self,
         action: Action,
@@ -82,7 +86,8 @@ impl NotifyAgent {
             .ok_or_else(|| not_found("application", name))
     }
 
-    /// Lists the notification applications that the caller may describe, with their stats summed over all partitions.
+    /// Lists the notification applications that the caller may describe, with their stats summed
+    /// over all partitions.
     pub async fn notify_apps(&self) -> NotifyResult<Vec<App>> {
         let ledgers = self.ledgers();
         let mut stats_by_app = BTreeMap::<String, NotifyStats>::new();
@@ -138,7 +143,8 @@ impl NotifyAgent {
         .await
     }
 
-    /// Lists the delivery channels, such as webhooks or mail, that an application may use for notifications. The application need not exist yet.
+    /// Lists the delivery channels, such as webhooks or mail, that an application may use for
+    /// notifications. The application need not exist yet.
     pub fn notify_channels(&self, app: &str) -> NotifyResult<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
         let allowed = self
@@ -177,7 +183,8 @@ impl NotifyAgent {
         Ok(definition.render(&definition.validate_values(values_as_text(data)?)?))
     }
 
-    /// Stores a new version of a notification template. The first template creates its application. With `if_version`, fails unless that is the current version.
+    /// Stores a new version of a notification template. The first template creates its application.
+    /// With `if_version`, fails unless that is the current version.
     pub async fn put_template(
         &self,
         app: &str,
@@ -196,7 +203,8 @@ impl NotifyAgent {
                 ..Definition::clone(&template.latest)
             });
 
-        // A change that only bans or unbans skips the checks, because a ban must work also after the settings have changed.
+        // A change that only bans or unbans skips the checks, because a ban must work also after
+        // the settings have changed.
         if existing.as_ref() != Some(&definition) {
             ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
@@ -252,7 +260,9 @@ impl NotifyAgent {
         .await
     }
 
-    /// Fails if one more notification application or template version would exceed the caller's share of the cluster-wide limits. Every application that the caller may alter counts towards that share.
+    /// Fails if one more notification application or template version would exceed the caller's
+    /// share of the cluster-wide limits. Every application that the caller may alter counts towards
+    /// that share.
     fn check_per_user_limits(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
         let versions = |app: &str| {
@@ -284,7 +294,9 @@ impl NotifyAgent {
         require(&versions, ALL_VERSIONS_MAX, "versions of templates")
     }
 
-    /// Fails if a notification template with long-term consent, which allows any number of messages, lacks a category that `notify.long.term.categories` allows. One-time templates need none.
+    /// Fails if a notification template with long-term consent, which allows any number of
+    /// messages, lacks a category that `notify.long.term.categories` allows. One-time templates
+    /// need none.
     fn require_category(&self, definition: &Definition) -> Result<()> {
         let allowed = &self.gateway().config().notify.long_term_categories;
         Kind::Invalid.ensure(
@@ -308,7 +320,9 @@ impl NotifyAgent {
         Kind::Conflict.ensure(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
-    /// Applies a change to the catalog of notification templates in the cluster's metadata. Returns once all live nodes know the change. `change` and `subject` name the operation and its target in the audit log.
+    /// Applies a change to the catalog of notification templates in the cluster's metadata. Returns
+    /// once all live nodes know the change. `change` and `subject` name the operation and its
+    /// target in the audit log.
     async fn change_catalog(
         &self,
         change: &str,

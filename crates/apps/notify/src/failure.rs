@@ -1,4 +1,5 @@
-//! Why an operation on notices fails: an error of the gateway, with what an application's code may want to tell apart.
+//! Why an operation on notices fails: an error of the gateway, with what an application's code may
+//! want to tell apart.
 
 use std::fmt::Display;
 

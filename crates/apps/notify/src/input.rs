@@ -1,4 +1,5 @@
-//! What callers send, as JSON has it, and its checks. The comments become part of the OpenAPI document.
+//! What callers send, as JSON has it, and its checks. The comments become part of the OpenAPI
+//! document.
 
 use std::collections::BTreeMap;
 
@@ -144,7 +145,8 @@ pub struct Contact {
     pub openid: Option<String>,
 }
 
-/// Fails unless `id` is usable as a user's id or an item: one short line that a URL can name. `what` names it in the error.
+/// Fails unless `id` is usable as a user's id or an item: one short line that a URL can name.
+/// `what` names it in the error.
 pub(crate) fn check_id(what: &str, id: &str) -> NotifyResult<()> {
     check_line(what, id, usize::MAX).map_err(invalid)?;
     match id {
@@ -161,7 +163,8 @@ pub(crate) fn check_item(item: Option<&String>) -> NotifyResult<()> {
     item.map_or(Ok(()), |item| check_id("The item", item))
 }
 
-/// Fails unless `page` is a path or an http or https URL. It must not run a script where an inbox shows it as a link.
+/// Fails unless `page` is a path or an http or https URL. It must not run a script where an inbox
+/// shows it as a link.
 pub(crate) fn check_page(page: &str) -> NotifyResult<()> {
     check_line("The page", page, usize::MAX).map_err(invalid)?;
     let scheme = page
@@ -220,7 +223,9 @@ pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, Fi
         .collect()
 }
 
-/// Resolves a time that a request gives either as an absolute `moment`, or as `after_ms` after `base`, to milliseconds since 1970. `None` if it gives neither. `names` names the two fields for an error.
+/// Resolves a time that a request gives either as an absolute `moment`, or as `after_ms` after
+/// `base`, to milliseconds since 1970. `None` if it gives neither. `names` names the two fields for
+/// an error.
 fn resolve_time(
     names: &str,
     moment: Option<&Moment>,
@@ -244,7 +249,8 @@ fn resolve_time(
 }
 
 impl Sending {
-    /// When the message is due, and when it expires, in milliseconds since 1970. Fails if it would expire before then or has expired, or if a time is too far ahead.
+    /// When the message is due, and when it expires, in milliseconds since 1970. Fails if it would
+    /// expire before then or has expired, or if a time is too far ahead.
     pub(crate) fn due_and_expiry(&self, now: i64) -> NotifyResult<(i64, i64)> {
         let due =
             resolve_time("at and delay_ms", self.at.as_ref(), self.delay_ms, now)?.unwrap_or(now);
@@ -269,9 +275,11 @@ impl Sending {
         }
     }
 
-    /// A hash of this request to send a notification. It tells a retry from another request that reuses the idempotency key. `data` is the request's values as text.
+    /// A hash of this request to send a notification. It tells a retry from another request that
+    /// reuses the idempotency key. `data` is the request's values as text.
     ///
-    /// It hashes the times as they were given, and leaves out the template's version, so that a later retry has the same hash.
+    /// It hashes the times as they were given, and leaves out the template's version, so that a
+    /// later retry has the same hash.
     pub(crate) fn fingerprint(&self, data: &BTreeMap<String, String>) -> [u8; 8] {
         let Sending {
             user: _,

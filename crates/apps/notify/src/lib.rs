@@ -1,7 +1,8 @@
 //! Notices for people who have agreed to them. docs/design/notify.md has the reasons.
 //!
-//! An application's server acts through its [`NotifyAgent`], and an end user through a [`Subscriber`]. Both check their input here,
-//! against the templates in the metadata. The ledger at the leader of the user's partition then decides.
+//! An application's server acts through its [`NotifyAgent`], and an end user through a
+//! [`Subscriber`]. Both check their input here, against the templates in the metadata. The ledger
+//! at the leader of the user's partition then decides.
 
 mod admin;
 mod agent;
@@ -37,7 +38,8 @@ pub use self::views::{
     App, Broadcast, Cancelled, Export, Message, Paged, Results, Template, Token,
 };
 
-/// Starts the notification service on a node: the state of the `__notify` partitions that it leads, a delivery task for each of the `channels`, and the admin handler and metrics.
+/// Starts the notification service on a node: the state of the `__notify` partitions that it leads,
+/// a delivery task for each of the `channels`, and the admin handler and metrics.
 pub fn attach(gateway: &Gateway, channels: Channels) {
     let internal_client = gateway.internal_client();
     let ledgers = Arc::new(LedgerClient::new(internal_client.clone(), channels));
@@ -56,7 +58,8 @@ pub fn attach(gateway: &Gateway, channels: Channels) {
     gateway.add_metrics(METRICS);
 }
 
-/// Stops the delivery attempts of all channels, and waits a little for those that run. One that is interrupted is repeated, or ends as unknown.
+/// Stops the delivery attempts of all channels, and waits a little for those that run. One that is
+/// interrupted is repeated, or ends as unknown.
 pub async fn finish_attempts(gateway: &Gateway) {
     sender::stop_senders(&gateway.extension::<LedgerClient>()).await;
 }

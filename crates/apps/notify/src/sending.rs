@@ -35,7 +35,9 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// Decodes the page cursor of a list of an application's users or notifications. It names a partition, a user in it, and how many of that user's messages to skip. A missing or empty cursor is the start of the list.
+    /// Decodes the page cursor of a list of an application's users or notifications. It names a
+    /// partition, a user in it, and how many of that user's messages to skip. A missing or empty
+    /// cursor is the start of the list.
     pub fn parse(app: &str, text: Option<&str>) -> NotifyResult<Cursor> {
         let Some(text) = text.filter(|text| !text.is_empty()) else {
             return Ok(Cursor::default());
@@ -51,7 +53,8 @@ impl Cursor {
         })
     }
 
-    /// Moves on to `to`, a user's key and the count of its listed messages, or to the next partition if that is `None`.
+    /// Moves on to `to`, a user's key and the count of its listed messages, or to the next
+    /// partition if that is `None`.
     pub fn advance(&mut self, to: Option<(String, usize)>) {
         *self = match to {
             Some((key, skip)) => Cursor {
@@ -66,7 +69,8 @@ impl Cursor {
         };
     }
 
-    /// Makes a page of `items`, with this cursor encoded as the start of the next page. There is no next page once the cursor is past the last partition.
+    /// Makes a page of `items`, with this cursor encoded as the start of the next page. There is no
+    /// next page once the cursor is past the last partition.
     pub fn into_page<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
         let parts = (
             u16::try_from(self.partition).unwrap_or(u16::MAX),
@@ -82,7 +86,8 @@ impl Cursor {
 }
 
 impl LedgerClient {
-    /// The caller's idempotency key, or else a random one, which covers the retries inside the cluster.
+    /// The caller's idempotency key, or else a random one, which covers the retries inside the
+    /// cluster.
     pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> NotifyResult<Vec<u8>> {
         match key {
             Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(key.to_vec()),
@@ -93,7 +98,8 @@ impl LedgerClient {
         }
     }
 
-    /// Validates a request to send a notification against its template, and builds the waiting message to store.
+    /// Validates a request to send a notification against its template, and builds the waiting
+    /// message to store.
     fn build_message(&self, app: &str, sending: &Sending) -> NotifyResult<ledger::Message> {
         let template = self.template(app, &sending.template)?;
         let data = values_as_text(&sending.data)?;
@@ -105,7 +111,8 @@ impl LedgerClient {
             .version(version)
             .ok_or_else(|| not_found("version", &version.to_string()))?;
 
-        // The template's channels were checked with it. A node that lacks one for a while must not reject messages.
+        // The template's channels were checked with it. A node that lacks one for a while must not
+        // reject messages.
         let channels = match &sending.channels {
             None => definition.channels.clone(),
             Some(requested) => {
@@ -144,7 +151,9 @@ impl LedgerClient {
         })
     }
 
-    /// Sends an operation to the leader of an end user's partition, and returns the notification message in its reply. The bool says whether the operation has created that message. Fails if the message's template was deleted.
+    /// Sends an operation to the leader of an end user's partition, and returns the notification
+    /// message in its reply. The bool says whether the operation has created that message. Fails if
+    /// the message's template was deleted.
     pub(crate) async fn call_for_message(
         &self,
         app_user: &AppUser,
@@ -173,8 +182,9 @@ fn quota_bytes(message: &ledger::Message) -> usize {
 }
 
 impl NotifyAgent {
-    /// Submits a message. Returns the stored message, and whether this call has created it. A call that repeats the idempotency `key`
-    /// of an earlier one creates nothing, and returns the message of that earlier call.
+    /// Submits a message. Returns the stored message, and whether this call has created it. A call
+    /// that repeats the idempotency `key` of an earlier one creates nothing, and returns the
+    /// message of that earlier call.
     pub async fn send_notice(
         &self,
         app: &str,
@@ -205,11 +215,13 @@ impl NotifyAgent {
                         }),
                     )
                     .await?;
-                // Without a key from the caller, a duplicate can only be a retry of this same call inside the cluster.
+                // Without a key from the caller, a duplicate can only be a retry of this same call
+                // inside the cluster.
                 Ok((message, is_new || key.is_none()))
             }
-            // The request is invalid now, but may repeat one that succeeded before the template changed or the message expired. If
-            // the key names a stored message from an equal request, return that message.
+            // The request is invalid now, but may repeat one that succeeded before the template
+            // changed or the message expired. If the key names a stored message from an equal
+            // request, return that message.
             Err(failure) => {
                 let (Some(key), Ok(data)) = (key, values_as_text(&sending.data)) else {
                     return Err(failure);
@@ -239,7 +251,9 @@ impl NotifyAgent {
         }
     }
 
-    /// Sends a notification to every end user who has consented to its template and its item, which is what the message is about. `key` is the idempotency key. The caller's produce quota is charged for every copy.
+    /// Sends a notification to every end user who has consented to its template and its item, which
+    /// is what the message is about. `key` is the idempotency key. The caller's produce quota is
+    /// charged for every copy.
     pub async fn broadcast_notice(
         &self,
         app: &str,
@@ -278,7 +292,9 @@ impl NotifyAgent {
         })
     }
 
-    /// Cancels the scheduled notifications of a template, for one user or for all. `item` narrows that to the messages about one thing. A one-time consent that a cancelled message had used up is given back to its user.
+    /// Cancels the scheduled notifications of a template, for one user or for all. `item` narrows
+    /// that to the messages about one thing. A one-time consent that a cancelled message had used
+    /// up is given back to its user.
     pub async fn cancel_notices(
         &self,
         app: &str,
@@ -342,7 +358,8 @@ impl NotifyAgent {
         .await
     }
 
-    /// Applies `operation` to one notification message of a user, and returns the message. Its data, its link and its attempt log are left out unless the caller may read them.
+    /// Applies `operation` to one notification message of a user, and returns the message. Its
+    /// data, its link and its attempt log are left out unless the caller may read them.
     async fn change_notice(
         &self,
         app: &str,
@@ -379,7 +396,8 @@ impl NotifyAgent {
             .0)
     }
 
-    /// Lists a page of the notification messages of all users of an application, by partition and user. A page ends early after `LIST_TIME_MAX`.
+    /// Lists a page of the notification messages of all users of an application, by partition and
+    /// user. A page ends early after `LIST_TIME_MAX`.
     pub async fn list_notices(
         &self,
         app: &str,

@@ -1,5 +1,6 @@
-//! Live inboxes. A node asks each partition with streams which inboxes have changed, and wakes their streams. Each stream then
-//! reads what follows its position. So a lost or doubled wake-up neither loses nor doubles a notice.
+//! Live inboxes. A node asks each partition with streams which inboxes have changed, and wakes
+//! their streams. Each stream then reads what follows its position. So a lost or doubled wake-up
+//! neither loses nor doubles a notice.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::failure::NotifyResult;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
 
-/// The most streams of one user on one node, enough for the tabs of a browser. One token must not take all streams of the node.
+/// The most streams of one user on one node, enough for the tabs of a browser. One token must not
+/// take all streams of the node.
 const STREAMS_PER_USER_MAX: usize = 16;
 /// Notices in one read.
 const PAGE_SIZE: usize = 50;
@@ -51,7 +53,9 @@ pub struct InboxStream {
 }
 
 impl LedgerClient {
-    /// Long-polls a partition of `__notify` for the end users whose notification inboxes have changed, and wakes their live streams on this node. It is aborted when the last such stream ends.
+    /// Long-polls a partition of `__notify` for the end users whose notification inboxes have
+    /// changed, and wakes their live streams on this node. It is aborted when the last such stream
+    /// ends.
     async fn watch_inboxes(self: Arc<LedgerClient>, partition: i32) {
         let mut cursor = None;
         loop {
@@ -74,7 +78,8 @@ impl LedgerClient {
                         .filter_map(|user_hash| wakeups_by_user.get(user_hash))
                         .flatten()
                         .for_each(|wakeup| wakeup.notify_one()),
-                    // The leader cannot tell which inboxes have changed, as after a failover, so wake all.
+                    // The leader cannot tell which inboxes have changed, as after a failover, so
+                    // wake all.
                     None => wakeups_by_user
                         .values()
                         .flatten()
@@ -87,7 +92,8 @@ impl LedgerClient {
 }
 
 impl Subscriber {
-    /// Opens a live stream of the user's inbox, after the position `after`, or else from now on. The first stream of a partition on this node starts the task that polls it for changes.
+    /// Opens a live stream of the user's inbox, after the position `after`, or else from now on.
+    /// The first stream of a partition on this node starts the task that polls it for changes.
     pub async fn follow(self, after: Option<i64>) -> NotifyResult<InboxStream> {
         let ledgers = self.ledgers.clone();
         let wakeup = Arc::new(Notify::new());
@@ -149,7 +155,9 @@ impl Subscriber {
 }
 
 impl InboxStream {
-    /// Waits for the next event of a user's live inbox. It retries failed reads, so it outlasts a change of leader. It returns `Expired` once the token has expired or was revoked, or the application has changed.
+    /// Waits for the next event of a user's live inbox. It retries failed reads, so it outlasts a
+    /// change of leader. It returns `Expired` once the token has expired or was revoked, or the
+    /// application has changed.
     pub async fn next(&mut self) -> InboxEvent {
         let idle_deadline = Deadline::after(IDLE_PERIOD);
         loop {
@@ -189,7 +197,8 @@ impl InboxStream {
         }
     }
 
-    /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
+    /// Reads the next notices after the stream's position, and queues them as events, with any
+    /// change of the unread count.
     async fn fetch_events(&mut self) -> NotifyResult<()> {
         let Inbox {
             items: notices,
@@ -218,7 +227,8 @@ impl InboxStream {
 }
 
 impl Drop for InboxStream {
-    /// Unregisters this live stream of a user's notifications. The last stream of a partition also stops the task that polls the partition for changes.
+    /// Unregisters this live stream of a user's notifications. The last stream of a partition also
+    /// stops the task that polls the partition for changes.
     fn drop(&mut self) {
         let mut watches = self.subscriber.ledgers.inbox_watches.lock();
         let (partition, user_hash) = (self.partition, self.user_hash);

@@ -1,4 +1,5 @@
-//! What an end user can do. A token names the application and the user, and no operation takes another.
+//! What an end user can do. A token names the application and the user, and no operation takes
+//! another.
 
 use crate::agent::NotifyAgent;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,8 @@ enum Issuer {
 }
 
 impl Subscriber {
-    /// Whether the end user's token is void: the user was erased, or the broker user who issued it has lost the credentials or permissions to do so.
+    /// Whether the end user's token is void: the user was erased, or the broker user who issued it
+    /// has lost the credentials or permissions to do so.
     pub(crate) fn is_revoked(&self) -> bool {
         let policy = self.ledgers.remote.guard.policy();
         let has_lost_issuer = match &self.issuer {
@@ -53,13 +55,16 @@ impl Subscriber {
                 login.check(&policy).is_err() || !self.may_issue(login, *address)
             }
             Issuer::Anonymous => false,
-            // An old token does not name its issuer, so it is void as soon as any broker user has been deleted.
+            // An old token does not name its issuer, so it is void as soon as any broker user has
+            // been deleted.
             Issuer::Unknown => !policy.deletions().is_empty(),
         };
         has_lost_issuer || self.is_erased()
     }
 
-    /// Whether the broker user `login`, connecting from `address`, still has the permissions to issue tokens for this application's end users. That takes read and write, unless authorization is off.
+    /// Whether the broker user `login`, connecting from `address`, still has the permissions to
+    /// issue tokens for this application's end users. That takes read and write, unless
+    /// authorization is off.
     fn may_issue(&self, login: &Login, address: std::net::IpAddr) -> bool {
         let guard = &self.ledgers.remote.guard;
         let (principal, acl_name) = (
@@ -89,7 +94,8 @@ fn bad_token() -> NotifyError {
 }
 
 impl NotifyAgent {
-    /// Authenticates an end user by a token. Fails if the token is forged, has expired or was revoked, or if the user was erased since.
+    /// Authenticates an end user by a token. Fails if the token is forged, has expired or was
+    /// revoked, or if the user was erased since.
     pub fn authenticate_subscriber(&self, token: &str) -> NotifyResult<Subscriber> {
         let (app, user, grant) =
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
@@ -137,7 +143,8 @@ impl NotifyAgent {
         }
     }
 
-    /// Checks the token of a mail's unsubscribe link, and changes nothing. Returns the title of its template, unless that was deleted.
+    /// Checks the token of a mail's unsubscribe link, and changes nothing. Returns the title of its
+    /// template, unless that was deleted.
     pub fn unsubscribe_title(&self, token: &str) -> NotifyResult<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((_, _, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token) else {
@@ -148,7 +155,8 @@ impl NotifyAgent {
             .map(|template| template.latest.title.clone()))
     }
 
-    /// Checks the token of a mail's unsubscribe link, and withdraws the user's consents to its template. Returns the template's title, unless it was deleted.
+    /// Checks the token of a mail's unsubscribe link, and withdraws the user's consents to its
+    /// template. Returns the template's title, unless it was deleted.
     pub async fn unsubscribe(&self, token: &str) -> NotifyResult<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
@@ -171,7 +179,8 @@ impl NotifyAgent {
 impl LedgerClient {
     /// Looks up and checks the notification templates that a consent prompt offers to a user.
     ///
-    /// Each comes with `None` if the user is to be asked. Otherwise it has a fixed result: `Ban` for a banned template, and `Filter` for one with the same title as an earlier one.
+    /// Each comes with `None` if the user is to be asked. Otherwise it has a fixed result: `Ban`
+    /// for a banned template, and `Filter` for one with the same title as an earlier one.
     fn resolve_prompt<'a>(
         &self,
         app: &str,
@@ -215,7 +224,8 @@ impl LedgerClient {
         Ok(templates)
     }
 
-    /// Records a user's answers to a consent prompt, and returns the result for each template. A banned or duplicate template has a fixed result. `key` is the idempotency key.
+    /// Records a user's answers to a consent prompt, and returns the result for each template. A
+    /// banned or duplicate template has a fixed result. `key` is the idempotency key.
     pub(crate) async fn record_answers(
         &self,
         app_user: &AppUser,
@@ -249,7 +259,8 @@ impl LedgerClient {
                 .map(|(template, _)| template),
         );
 
-        // The request id includes the templates' ids, so a key that was used before a template was deleted counts anew.
+        // The request id includes the templates' ids, so a key that was used before a template was
+        // deleted counts anew.
         let ids = BTreeSet::from_iter(to_record.iter().map(|template| template.id.to_be_bytes()));
         let request_id = ledger::digest(&[
             &self.key_or_random(key)?,
@@ -296,7 +307,8 @@ impl Subscriber {
         &self.app_user.app.name
     }
 
-    /// Reads the user's state from its partition's leader. Returns the profile, the messages that `selection` asks for, and the unread count.
+    /// Reads the user's state from its partition's leader. Returns the profile, the messages that
+    /// `selection` asks for, and the unread count.
     async fn read_user(
         &self,
         selection: ReadSelection,
@@ -324,7 +336,8 @@ impl Subscriber {
         Ok(self.ledgers.template(&self.app_user.app.name, name)?.id)
     }
 
-    /// Returns the end user's notification settings: consents, saved answers to consent prompts, scheduled messages and the unread count.
+    /// Returns the end user's notification settings: consents, saved answers to consent prompts,
+    /// scheduled messages and the unread count.
     pub async fn overview(&self) -> NotifyResult<Standing> {
         let (profile, waiting, unread) = self.read_user(ReadSelection::ProfileAndWaiting).await?;
         let catalog = self.ledgers.catalog();
@@ -345,7 +358,8 @@ impl Subscriber {
         })
     }
 
-    /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A question has its answer already if the user has saved one, or cannot be asked.
+    /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A
+    /// question has its answer already if the user has saved one, or cannot be asked.
     pub async fn prompt(&self, templates: &str) -> NotifyResult<Prompt> {
         let offered = self.ledgers.resolve_prompt(
             &self.app_user.app.name,
@@ -390,9 +404,11 @@ impl Subscriber {
             .await
     }
 
-    /// Withdraws the end user's consents to a notification template, and cancels their scheduled messages.
+    /// Withdraws the end user's consents to a notification template, and cancels their scheduled
+    /// messages.
     ///
-    /// A consent can be for one `item`, such as a course. `None` withdraws all, and an empty item the consent that has no item.
+    /// A consent can be for one `item`, such as a course. `None` withdraws all, and an empty item
+    /// the consent that has no item.
     pub async fn withdraw(&self, template: &str, item: Option<String>) -> NotifyResult<Cancelled> {
         check_item(item.as_ref().filter(|item| !item.is_empty()))?;
         match self
@@ -447,7 +463,8 @@ impl Subscriber {
         .await
     }
 
-    /// Reads and renders a page of the user's inbox, before or after a position. The page ends early once its texts pass `PAGE_BYTES_MAX`.
+    /// Reads and renders a page of the user's inbox, before or after a position. The page ends
+    /// early once its texts pass `PAGE_BYTES_MAX`.
     pub(crate) async fn read_inbox(&self, selection: ReadSelection) -> NotifyResult<Inbox> {
         let Reply::User {
             messages,
@@ -493,7 +510,8 @@ impl Subscriber {
         })
     }
 
-    /// Marks the user's notifications with these ids as read, and also all up to the inbox position `until`. Returns how many are still unread.
+    /// Marks the user's notifications with these ids as read, and also all up to the inbox position
+    /// `until`. Returns how many are still unread.
     pub async fn mark_read(&self, ids: &[String], until: i64) -> NotifyResult<usize> {
         let ids = ids
             .iter()

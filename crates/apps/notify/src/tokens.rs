@@ -1,4 +1,5 @@
-//! The tokens of end users, and those in the links of mails. They are signed, not stored, so any node can check them.
+//! The tokens of end users, and those in the links of mails. They are signed, not stored, so any
+//! node can check them.
 
 use std::sync::Arc;
 
@@ -54,8 +55,8 @@ fn signing_key(app: &App) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &app.secret.0)
 }
 
-/// A keyed hash that stands for an erased user in the catalog. It reveals no token's signature, because no token's claims begin with its
-/// text.
+/// A keyed hash that stands for an erased user in the catalog. It reveals no token's signature,
+/// because no token's claims begin with its text.
 pub(crate) fn erasure_tag(app: &App, user: &str) -> UserTag {
     let signature = hmac::sign(&signing_key(app), format!("erased {user}").as_bytes());
     signature
@@ -65,7 +66,8 @@ pub(crate) fn erasure_tag(app: &App, user: &str) -> UserTag {
         .unwrap_or_default()
 }
 
-/// Encrypts a login and its address for a token, because end users have no business knowing the broker's users.
+/// Encrypts a login and its address for a token, because end users have no business knowing the
+/// broker's users.
 pub(crate) fn seal(app: &App, login: &(Login, IpAddr)) -> Option<Vec<u8>> {
     Secret::new(app.secret.0).seal(LOGIN, &postcard::to_stdvec(login).ok()?)
 }
@@ -80,7 +82,8 @@ pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
     to_base64(&[&claims, hmac::sign(&signing_key(app), &claims).as_ref()].concat())
 }
 
-/// Checks a token's signature, and returns its application, user and grant. The caller has to check the expiry and the epoch.
+/// Checks a token's signature, and returns its application, user and grant. The caller has to check
+/// the expiry and the epoch.
 pub(crate) fn verify(catalog: &TemplateCatalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
     let bytes = from_base64(token.trim())?;
     let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;

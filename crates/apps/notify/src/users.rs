@@ -16,7 +16,9 @@ const TOKEN_MS_DEFAULT: u64 = 3_600_000;
 const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
-    /// Issues a signed token with which an end user of the application acts. It works as long as the caller's credentials and permissions last. The caller needs the permissions to read and to write.
+    /// Issues a signed token with which an end user of the application acts. It works as long as
+    /// the caller's credentials and permissions last. The caller needs the permissions to read and
+    /// to write.
     pub fn issue_user_token(
         &self,
         app: &str,
@@ -35,7 +37,8 @@ impl NotifyAgent {
             .now_ms()
             .saturating_add_unsigned(lifetime_ms);
 
-        // The token ends when the application revokes all tokens, which raises this epoch, or when the user is erased again.
+        // The token ends when the application revokes all tokens, which raises this epoch, or when
+        // the user is erased again.
         let epoch = app_user.app.token_epoch;
         let erased_at = self
             .ledgers()
@@ -87,7 +90,8 @@ impl NotifyAgent {
         Ok(position.into_page(ledgers, items))
     }
 
-    /// Exports all that is stored about an end user: addresses, consents and their history, and messages.
+    /// Exports all that is stored about an end user: addresses, consents and their history, and
+    /// messages.
     pub async fn export_user(&self, app: &str, user: &str) -> NotifyResult<Export> {
         let ledgers = self.ledgers();
         let app_user = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
@@ -120,10 +124,12 @@ impl NotifyAgent {
         })
     }
 
-    /// Deletes all notification data of an end user, and returns whether there was any. The audit log does not name the user, because its entries cannot be erased.
+    /// Deletes all notification data of an end user, and returns whether there was any. The audit
+    /// log does not name the user, because its entries cannot be erased.
     pub async fn erase_user(&self, app: &str, user: &str) -> NotifyResult<bool> {
         let app_user = AppUser::new(self.authorized_app(Action::Delete, app)?, user)?;
-        // Revoke the tokens first, so that none stores the user again. The data is erased even if this fails.
+        // Revoke the tokens first, so that none stores the user again. The data is erased even if
+        // this fails.
         let revoked = self.revoke_tokens_of(&app_user).await;
         let erased = self
             .ledgers()
@@ -134,7 +140,8 @@ impl NotifyAgent {
         Ok(self.audit("EraseUser", app, revoked.and(erased))?)
     }
 
-    /// Revokes all existing tokens of one end user, and waits until all live nodes know it. The cluster's metadata stores only a keyed hash of the user's id, with the time.
+    /// Revokes all existing tokens of one end user, and waits until all live nodes know it. The
+    /// cluster's metadata stores only a keyed hash of the user's id, with the time.
     async fn revoke_tokens_of(&self, app_user: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
 
@@ -151,7 +158,9 @@ impl NotifyAgent {
         Ok(())
     }
 
-    /// Replaces the addresses at which an end user gets notifications: the email address and the id at WeChat (`openid`). A caller could redirect the user's messages to itself that way, so it also needs the permission to read.
+    /// Replaces the addresses at which an end user gets notifications: the email address and the id
+    /// at WeChat (`openid`). A caller could redirect the user's messages to itself that way, so it
+    /// also needs the permission to read.
     pub async fn set_contact(
         &self,
         app: &str,
@@ -179,7 +188,8 @@ impl NotifyAgent {
             .map(drop)
     }
 
-    /// Records answers to a consent prompt that a user has given elsewhere. The consent history names the caller.
+    /// Records answers to a consent prompt that a user has given elsewhere. The consent history
+    /// names the caller.
     pub async fn import_consents(
         &self,
         app: &str,

@@ -213,7 +213,8 @@ views! {
     }
 }
 
-/// The name of a message's template, and the definition of the message's version. `None` if the template was deleted. Fails if this node's metadata does not have it yet.
+/// The name of a message's template, and the definition of the message's version. `None` if the
+/// template was deleted. Fails if this node's metadata does not have it yet.
 pub(crate) fn template_of<'a>(
     catalog: &'a TemplateCatalog,
     message: &ledger::Message,
@@ -240,7 +241,8 @@ pub(crate) fn to_views<M, V>(
 }
 
 impl Message {
-    /// Converts a stored message to the view that its application gets. `None` if the catalog no longer has its template.
+    /// Converts a stored message to the view that its application gets. `None` if the catalog no
+    /// longer has its template.
     pub(crate) fn from_stored(
         catalog: &TemplateCatalog,
         user: &str,
@@ -291,7 +293,8 @@ impl Message {
 }
 
 impl From<ledger::Delivery> for Delivery {
-    /// Converts the stored state of a notification's delivery through one channel to its API form. `next` is the time of the next attempt.
+    /// Converts the stored state of a notification's delivery through one channel to its API form.
+    /// `next` is the time of the next attempt.
     fn from(
         ledger::Delivery {
             channel,
@@ -325,7 +328,8 @@ impl From<ledger::Delivery> for Delivery {
 }
 
 impl Notice {
-    /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the catalog no longer has its template.
+    /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the
+    /// catalog no longer has its template.
     pub(crate) fn from_stored(
         catalog: &TemplateCatalog,
         id: MessageId,
@@ -365,7 +369,8 @@ impl Notice {
 }
 
 impl Upcoming {
-    /// Converts a stored message to a preview with its title and due time. `None` if the catalog no longer has its template.
+    /// Converts a stored message to a preview with its title and due time. `None` if the catalog no
+    /// longer has its template.
     pub(crate) fn from_stored(
         catalog: &TemplateCatalog,
         id: MessageId,
@@ -384,7 +389,8 @@ impl Upcoming {
 }
 
 impl From<HistoryEntry> for Change {
-    /// Converts an entry of a user's consent history to its API form. `by` is the principal that imported the consent, if any.
+    /// Converts an entry of a user's consent history to its API form. `by` is the principal that
+    /// imported the consent, if any.
     fn from(entry: HistoryEntry) -> Change {
         let (source, by) = match entry.origin {
             Origin::User => ("user", None),
@@ -423,7 +429,8 @@ impl From<ledger::MessageCounts> for Cancelled {
     }
 }
 
-/// Converts an end user's notification consents, and the answers that the user has saved for later consent prompts, to their API forms. Those of deleted templates are left out.
+/// Converts an end user's notification consents, and the answers that the user has saved for later
+/// consent prompts, to their API forms. Those of deleted templates are left out.
 pub(crate) fn consents_and_choices(
     catalog: &TemplateCatalog,
     profile: &UserProfile,

@@ -44,7 +44,8 @@ fn reply_to_json(reply: Reply) -> Result<Value, SchemaRegistryError> {
 }
 
 impl RegistryAgent {
-    /// Executes a call of the schema registry, and returns the JSON that Confluent's API has for it. A change goes to the audit log.
+    /// Executes a call of the schema registry, and returns the JSON that Confluent's API has for
+    /// it. A change goes to the audit log.
     pub async fn call_registry(&self, call: RegistryCall) -> Result<Value, SchemaRegistryError> {
         let audit_entry = match &call {
             RegistryCall::Register { subject, .. } => Some(("RegisterSchema", Some(subject))),
@@ -68,7 +69,8 @@ impl RegistryAgent {
                 format!("{:.512}", subject.map_or("the registry", |subject| subject)),
             )
         });
-        // These calls hold referenced schemas and earlier versions in memory, so only a few run at a time.
+        // These calls hold referenced schemas and earlier versions in memory, so only a few run at
+        // a time.
         let _permit = match call {
             RegistryCall::Register { .. }
             | RegistryCall::LookUp { .. }
@@ -96,7 +98,8 @@ impl RegistryAgent {
         outcome
     }
 
-    /// Checks the caller's permissions for a call, and turns it into requests to the registry's leader.
+    /// Checks the caller's permissions for a call, and turns it into requests to the registry's
+    /// leader.
     async fn execute(&self, call: RegistryCall) -> Result<Value, SchemaRegistryError> {
         use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
         let request = match call {
@@ -356,7 +359,10 @@ impl RegistryAgent {
 
     /// Registers a schema under a subject.
     ///
-    /// The leader only stores, so it first replies with the earlier versions, and this node checks the compatibility. The next request carries the stamp of the versions that were checked. If the subject has changed since, the leader replies with the versions again, and the check is repeated.
+    /// The leader only stores, so it first replies with the earlier versions, and this node checks
+    /// the compatibility. The next request carries the stamp of the versions that were checked. If
+    /// the subject has changed since, the leader replies with the versions again, and the check is
+    /// repeated.
     async fn register_schema(
         &self,
         subject: String,
@@ -368,7 +374,8 @@ impl RegistryAgent {
             .prepare_submission(&subject, submission, normalize)
             .await?;
         if draft.definition.id > 0 && self.require_import().is_err() {
-            // Some clients send the id that they know along with the schema. Without the permission to import, that is only a look-up.
+            // Some clients send the id that they know along with the schema. Without the permission
+            // to import, that is only a look-up.
             let existing = self
                 .call_leader(&Request::LookUp {
                     subject,
@@ -408,7 +415,8 @@ impl RegistryAgent {
             .with_message("Others keep changing the subject. Try again."))
     }
 
-    /// Fetches one version of a subject from the registry's leader, if the caller may read the subject. `deleted_filter` says whether soft-deleted versions count.
+    /// Fetches one version of a subject from the registry's leader, if the caller may read the
+    /// subject. `deleted_filter` says whether soft-deleted versions count.
     pub(crate) async fn get_version(
         &self,
         subject: String,
@@ -429,9 +437,11 @@ impl RegistryAgent {
         }
     }
 
-    /// Fetches a schema by its id, with the schemas that it references if `imports` says so. Also returns the subject versions that use it, each with whether it is soft-deleted.
+    /// Fetches a schema by its id, with the schemas that it references if `imports` says so. Also
+    /// returns the subject versions that use it, each with whether it is soft-deleted.
     ///
-    /// The caller must be allowed to read one subject that uses the schema, and the subjects of all fetched references.
+    /// The caller must be allowed to read one subject that uses the schema, and the subjects of all
+    /// fetched references.
     pub(crate) async fn fetch_schema(
         &self,
         schema_id: SchemaId,
@@ -480,7 +490,8 @@ impl RegistryAgent {
         permanent: bool,
     ) -> Result<Value, SchemaRegistryError> {
         self.require_subject(Action::Delete, &subject)?;
-        // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
+        // The router may repeat the request, and the latest version would be another one by then.
+        // So look up its number first.
         let deleted_filter = if permanent {
             DeletedFilter::All
         } else {
@@ -509,7 +520,8 @@ impl RegistryAgent {
             permanent,
         };
         let deleted = self.call_leader(&deletion).await;
-        // Partitions cache the schema ids that they accept for a subject. Expire them also after an error, because the deletion may have happened.
+        // Partitions cache the schema ids that they accept for a subject. Expire them also after an
+        // error, because the deletion may have happened.
         self.client
             .remote
             .replicas

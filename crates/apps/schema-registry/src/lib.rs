@@ -1,7 +1,9 @@
-//! The schema registry, from any node. The crate `registry` is its state machine, and docs/design/schemas.md has the reasons.
+//! The schema registry, from any node. The crate `registry` is its state machine, and
+//! docs/design/schemas.md has the reasons.
 //!
-//! The node that takes a call checks the caller's permissions, and parses and compares schemas. The leader of `__schemas` only
-//! decides and stores. So a build without the feature `schemas` can still lead it, and still checks the ids in records.
+//! The node that takes a call checks the caller's permissions, and parses and compares schemas. The
+//! leader of `__schemas` only decides and stores. So a build without the feature `schemas` can
+//! still lead it, and still checks the ids in records.
 
 mod admin;
 #[cfg(feature = "schemas")]

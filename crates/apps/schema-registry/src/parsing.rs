@@ -38,7 +38,8 @@ pub struct ParsedSchema {
 }
 
 impl RegistryAgent {
-    /// Fetches and parses the schema that a record names. `None` if there is none. The caller needs the same permissions as for a call.
+    /// Fetches and parses the schema that a record names. `None` if there is none. The caller needs
+    /// the same permissions as for a call.
     pub async fn schema_by_id(
         &self,
         schema_id: SchemaId,
@@ -89,7 +90,8 @@ impl RegistryAgent {
             .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
     }
 
-    /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it. Returns the version to register, and the parsed schema.
+    /// Resolves the references of a submitted schema, checks that the caller may read them, and
+    /// parses it. Returns the version to register, and the parsed schema.
     pub(crate) async fn prepare_submission(
         &self,
         subject: &str,
@@ -127,7 +129,8 @@ impl RegistryAgent {
             .run_blocking(move || parse_submitted(submission, resolved, normalize))
             .await?;
 
-        // An earlier release normalized Protobuf without sorting its fields. If the subject has the schema in that form, use that form, so that no duplicate version is made.
+        // An earlier release normalized Protobuf without sorting its fields. If the subject has the
+        // schema in that form, use that form, so that no duplicate version is made.
         if let Some(unsorted) = unsorted {
             let subject = subject.to_owned();
             let digest = unsorted.digest;
@@ -146,7 +149,9 @@ impl RegistryAgent {
         Ok((draft, schema))
     }
 
-    /// Checks a new schema against the subject's earlier versions, on a blocking thread. Also returns the stamp that identifies those versions and the compatibility level. With it, the leader notices if the subject has changed since the check.
+    /// Checks a new schema against the subject's earlier versions, on a blocking thread. Also
+    /// returns the stamp that identifies those versions and the compatibility level. With it, the
+    /// leader notices if the subject has changed since the check.
     pub(crate) async fn check_compatibility(
         &self,
         new: Arc<Schema>,
@@ -206,9 +211,11 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Validates and parses a submitted schema, and computes the digests by which the registry recognizes it again.
+/// Validates and parses a submitted schema, and computes the digests by which the registry
+/// recognizes it again.
 ///
-/// The second result is the same version with its Protobuf fields in their declared order, if normalizing has changed that. An earlier release stored it in that form.
+/// The second result is the same version with its Protobuf fields in their declared order, if
+/// normalizing has changed that. An earlier release stored it in that form.
 fn parse_submitted(
     submission: Submission,
     ResolvedReferences {
@@ -324,7 +331,8 @@ fn digest_of(context: &Value, identity: &[u8]) -> Digest {
     std::array::from_fn(|index| sum.as_ref()[index])
 }
 
-/// Compares a new schema with the earlier versions, in the directions that the compatibility level demands. Returns a message for each incompatibility.
+/// Compares a new schema with the earlier versions, in the directions that the compatibility level
+/// demands. Returns a message for each incompatibility.
 fn incompatibility_messages(
     new: &Schema,
     VersionsToCompare {

@@ -8,7 +8,8 @@ use registry::{RegistryErrorCode, SchemaRegistryError};
 use crate::driver::client::to_registry_error;
 
 impl RegistryAgent {
-    /// Whether the caller may do `action` on a subject, by the subject's ACLs or else by those of its topic.
+    /// Whether the caller may do `action` on a subject, by the subject's ACLs or else by those of
+    /// its topic.
     pub(crate) fn is_allowed_on_subject(&self, action: Action, subject: &str) -> bool {
         let guard = self.gateway().guard();
         let caller = self.caller();
@@ -19,7 +20,8 @@ impl RegistryAgent {
         })
     }
 
-    /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes to the audit log.
+    /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes
+    /// to the audit log.
     pub(crate) fn require_subject(
         &self,
         action: Action,
@@ -27,7 +29,8 @@ impl RegistryAgent {
     ) -> Result<(), SchemaRegistryError> {
         let is_valid = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
             && !subject.contains(char::is_control)
-            // These names are reserved, and `:.` begins a Confluent schema context, which is not supported.
+            // These names are reserved, and `:.` begins a Confluent schema context, which is not
+            // supported.
             && !["*", "__GLOBAL", "__EMPTY", ".", ".."].contains(&subject)
             && !subject.starts_with(":.");
         RegistryErrorCode::BAD_SUBJECT.ensure(
@@ -61,8 +64,8 @@ impl RegistryAgent {
             .try_for_each(|subject| self.require_subject(Action::Read, subject))
     }
 
-    /// Checks the permission to read or change a compatibility level or a mode. Anyone may read those of the whole registry, because
-    /// clients ask for them before they register.
+    /// Checks the permission to read or change a compatibility level or a mode. Anyone may read
+    /// those of the whole registry, because clients ask for them before they register.
     pub(crate) fn require_for_settings(
         &self,
         action: Action,
@@ -77,8 +80,8 @@ impl RegistryAgent {
         }
     }
 
-    /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects: one import with the highest id would
-    /// leave none for the others.
+    /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects:
+    /// one import with the highest id would leave none for the others.
     pub(crate) fn require_import(&self) -> Result<(), SchemaRegistryError> {
         self.require(Action::AlterConfigs, Resource::CLUSTER)
             .map_err(to_registry_error)

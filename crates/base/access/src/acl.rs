@@ -1,7 +1,8 @@
-//! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before allow.
+//! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before
+//! allow.
 //!
-//! A decision looks only at the ACLs whose pattern covers the resource, and at the read denials of the topics that it holds
-//! copies of. Only the latter allocates.
+//! A decision looks only at the ACLs whose pattern covers the resource, and at the read denials of
+//! the topics that it holds copies of. Only the latter allocates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,12 +16,14 @@ use crate::copies::{ANY_SOURCE, CopySources};
 use crate::regex::Regex;
 use crate::resource::{AMQP_ACL_PREFIX, Action, COPIES_ACL_PREFIX, Resource, ResourceKind};
 
-/// The wildcard of ACLs. As a literal name it stands for every resource of a kind, and as a host for every host.
+/// The wildcard of ACLs. As a literal name it stands for every resource of a kind, and as a host
+/// for every host.
 pub const WILDCARD: &str = "*";
 
 const EVERY_PRINCIPAL: &str = "User:*";
 
-/// One entry of an access control list: it allows or denies a principal an action on some resources.
+/// One entry of an access control list: it allows or denies a principal an action on some
+/// resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acl {
     /// The kind of the resources.
@@ -86,8 +89,8 @@ impl Acl {
             .split_once('/')
     }
 
-    /// Whether this ACL denies reading real topics. The pseudo-topics that stand for other resources have an `@` or a colon in their
-    /// names.
+    /// Whether this ACL denies reading real topics. The pseudo-topics that stand for other
+    /// resources have an `@` or a colon in their names.
     fn denies_topic_read(&self) -> bool {
         !self.allows
             && self.kind == ResourceKind::Topic
@@ -117,7 +120,8 @@ impl Acl {
             && self.matches_host(address) == Some(true)
     }
 
-    /// Whether the ACL's host covers `address`. `None` if that host is neither an address nor a network.
+    /// Whether the ACL's host covers `address`. `None` if that host is neither an address nor a
+    /// network.
     pub(crate) fn matches_host(&self, address: IpAddr) -> Option<bool> {
         if self.host == WILDCARD {
             Some(true)
@@ -127,7 +131,8 @@ impl Acl {
     }
 }
 
-/// Whether `address` equals the IP address in `text`, or lies in the CIDR network in `text`, such as `10.0.0.0/8`. Returns `None` if the text is neither.
+/// Whether `address` equals the IP address in `text`, or lies in the CIDR network in `text`, such
+/// as `10.0.0.0/8`. Returns `None` if the text is neither.
 #[must_use]
 pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
     let bits_and_width = |address: IpAddr| match address.to_canonical() {
@@ -200,7 +205,8 @@ pub enum PatternTypeFilter {
 }
 
 impl AclFilter {
-    /// Whether the ACL matches every field that is set in this filter, as in Kafka's `DescribeAcls` and `DeleteAcls`.
+    /// Whether the ACL matches every field that is set in this filter, as in Kafka's `DescribeAcls`
+    /// and `DeleteAcls`.
     #[must_use]
     pub fn matches(&self, acl: &Acl) -> bool {
         let field_matches = |filter_value: &Option<String>, acl_value: &str| {
@@ -233,7 +239,8 @@ pub struct Acls {
     by_pattern: BTreeMap<(ResourceKind, bool), AclIndex>,
     /// A second index, by principal, of the ACLs about MQTT topics and NATS subjects.
     mqtt_nats_by_principal: AclIndex,
-    /// A second index, by principal, of the ACLs with AMQP patterns, each with its compiled pattern.
+    /// A second index, by principal, of the ACLs with AMQP patterns, each with its compiled
+    /// pattern.
     amqp_by_principal: BTreeMap<String, BTreeMap<Acl, Regex>>,
     /// For each principal, the number of ACLs that deny it reading topics.
     topic_read_denial_counts: BTreeMap<String, usize>,
@@ -256,7 +263,8 @@ impl Acls {
         self.count
     }
 
-    /// Adds an ACL to the set and to its per-principal indexes and counts. Adding a duplicate changes nothing.
+    /// Adds an ACL to the set and to its per-principal indexes and counts. Adding a duplicate
+    /// changes nothing.
     pub fn insert(&mut self, acl: Acl) {
         if !acl.allows && !self.contains(&acl) {
             *self.denial_counts.entry(acl.principal.clone()).or_default() += 1;
@@ -331,9 +339,11 @@ impl Acls {
         self.by_pattern.retain(|_, by_name| !by_name.is_empty());
     }
 
-    /// Finds the ACL that decides whether a principal may perform an action on a resource. A deny wins over an allow. Returns `None` if no ACL applies.
+    /// Finds the ACL that decides whether a principal may perform an action on a resource. A deny
+    /// wins over an allow. Returns `None` if no ACL applies.
     ///
-    /// A denial of reading a topic also applies to the topics into which the broker copies its messages, such as dead-letter topics.
+    /// A denial of reading a topic also applies to the topics into which the broker copies its
+    /// messages, such as dead-letter topics.
     #[must_use]
     pub fn find_deciding(
         &self,
@@ -345,7 +355,9 @@ impl Acls {
         let applicable = self
             .covering(resource)
             .filter(|acl| acl.applies_to(principal, address, action));
-        // An allow on `*` does not cover resources with other users' data: internal topics and push notification apps. Retry and trace topics may hold copies from any topic. So `*` does not cover them either, if the principal is denied reading any topic.
+        // An allow on `*` does not cover resources with other users' data: internal topics and push
+        // notification apps. Retry and trace topics may hold copies from any topic. So `*` does not
+        // cover them either, if the principal is denied reading any topic.
         let has_read_denial = || {
             [principal, EVERY_PRINCIPAL]
                 .iter()
@@ -369,7 +381,8 @@ impl Acls {
         direct_acl
     }
 
-    /// Finds an ACL that denies the principal the action on the resource itself. Denials inherited through copied messages are ignored.
+    /// Finds an ACL that denies the principal the action on the resource itself. Denials inherited
+    /// through copied messages are ignored.
     #[must_use]
     pub fn find_denial(
         &self,
@@ -382,7 +395,9 @@ impl Acls {
             .find(|acl| !acl.allows && acl.applies_to(principal, address, action))
     }
 
-    /// Finds a deny ACL that the topic `target` inherits for a principal. The broker copies messages between topics, for example as dead letters, and a denial of reading the source topic also applies to the copies.
+    /// Finds a deny ACL that the topic `target` inherits for a principal. The broker copies
+    /// messages between topics, for example as dead letters, and a denial of reading the source
+    /// topic also applies to the copies.
     ///
     /// Returns `None` if there is none, or if an ACL exempts the principal from inherited denials.
     #[must_use]
@@ -407,9 +422,12 @@ impl Acls {
         (!self.is_exempt_from_source_denials(principal, address, target)).then_some(denial)
     }
 
-    /// Whether an inherited denial is the only reason why a principal may not read the topic `target`. The ACLs on `target` itself allow it, but the principal is denied a topic whose messages the broker copies into `target`. A consumer can then skip only those copies.
+    /// Whether an inherited denial is the only reason why a principal may not read the topic
+    /// `target`. The ACLs on `target` itself allow it, but the principal is denied a topic whose
+    /// messages the broker copies into `target`. A consumer can then skip only those copies.
     ///
-    /// Never true of an internal, trace or retry topic. A consumer that skipped a retry would lose it.
+    /// Never true of an internal, trace or retry topic. A consumer that skipped a retry would lose
+    /// it.
     #[must_use]
     pub fn denies_only_sources(&self, principal: &str, address: IpAddr, target: &str) -> bool {
         let resource = Resource::topic(target);
@@ -425,7 +443,9 @@ impl Acls {
             && self.covering(resource).any(allows_read)
     }
 
-    /// Whether an ACL on the pseudo-topic `@copies:TOPIC` lets a principal read the copied messages in `topic`, such as dead letters, even if it is denied reading the topics that they came from.
+    /// Whether an ACL on the pseudo-topic `@copies:TOPIC` lets a principal read the copied messages
+    /// in `topic`, such as dead letters, even if it is denied reading the topics that they came
+    /// from.
     #[must_use]
     pub fn is_exempt_from_source_denials(
         &self,
@@ -461,7 +481,9 @@ impl Acls {
         self.copy_sources.insert(source, target);
     }
 
-    /// Finds the ACL that decides an action on all MQTT topics that `filter` selects. A deny wins over an allow. In an ACL's pattern, `%u` stands for the user and `%c` for the MQTT client id.
+    /// Finds the ACL that decides an action on all MQTT topics that `filter` selects. A deny wins
+    /// over an allow. In an ACL's pattern, `%u` stands for the user and `%c` for the MQTT client
+    /// id.
     #[must_use]
     pub fn find_deciding_mqtt(
         &self,
@@ -482,11 +504,13 @@ impl Acls {
         })
     }
 
-    /// Whether an ACL denies a principal reading the MQTT topic `name`, from every address and with every client id.
+    /// Whether an ACL denies a principal reading the MQTT topic `name`, from every address and with
+    /// every client id.
     #[must_use]
     pub fn denies_mqtt_read(&self, principal: &str, name: &str) -> bool {
         let covers = |text: &str| {
-            // A pattern with the client id placeholder `%c` depends on the client, so it does not count.
+            // A pattern with the client id placeholder `%c` depends on the client, so it does not
+            // count.
             !text.contains("%c")
                 && AclPattern {
                     text,
@@ -503,9 +527,11 @@ impl Acls {
             .is_some()
     }
 
-    /// Finds the ACL that decides an action on all NATS subjects that `filter` selects. A deny wins over an allow.
+    /// Finds the ACL that decides an action on all NATS subjects that `filter` selects. A deny wins
+    /// over an allow.
     ///
-    /// The client id placeholder `%c` matches no client here, because a NATS client chooses its own name.
+    /// The client id placeholder `%c` matches no client here, because a NATS client chooses its own
+    /// name.
     #[must_use]
     pub fn find_deciding_nats(
         &self,
@@ -527,9 +553,11 @@ impl Acls {
         })
     }
 
-    /// Finds an ACL with a RabbitMQ-style regex that allows an action on the queue or exchange `name` in the virtual host `vhost`.
+    /// Finds an ACL with a RabbitMQ-style regex that allows an action on the queue or exchange
+    /// `name` in the virtual host `vhost`.
     ///
-    /// Permission to create includes deleting, and any such ACL allows describing the whole virtual host. An empty regex matches nothing.
+    /// Permission to create includes deleting, and any such ACL allows describing the whole virtual
+    /// host. An empty regex matches nothing.
     #[must_use]
     pub fn find_amqp_allow(
         &self,
@@ -585,7 +613,8 @@ impl Acls {
         patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
     }
 
-    /// Finds the deciding one among the principal's MQTT and NATS ACLs that apply to the action and satisfy `covers`. A deny wins over an allow.
+    /// Finds the deciding one among the principal's MQTT and NATS ACLs that apply to the action and
+    /// satisfy `covers`. A deny wins over an allow.
     fn find_deciding_mqtt_or_nats<'a>(
         &'a self,
         principal: &str,
@@ -608,7 +637,9 @@ impl Acls {
         self.covering(resource).next().is_some()
     }
 
-    /// Whether a principal may read or write at least some MQTT topics, from at least one address. `log_topic` is the Kafka topic that stores their messages. An allow on it or on any MQTT filter counts, unless it is denied for all hosts.
+    /// Whether a principal may read or write at least some MQTT topics, from at least one address.
+    /// `log_topic` is the Kafka topic that stores their messages. An allow on it or on any MQTT
+    /// filter counts, unless it is denied for all hosts.
     #[must_use]
     pub fn allows_any_mqtt_in(&self, principal: &str, log_topic: &str) -> bool {
         let principals = [principal, EVERY_PRINCIPAL];
@@ -629,7 +660,8 @@ impl Acls {
         })
     }
 
-    /// Returns the longest prefix of the resource's name that is the pattern of an allow ACL, for any principal. The ACL `*` counts as the empty prefix.
+    /// Returns the longest prefix of the resource's name that is the pattern of an allow ACL, for
+    /// any principal. The ACL `*` counts as the empty prefix.
     ///
     /// Returns `None` if an allow ACL names exactly this resource, or if no allow ACL covers it.
     #[must_use]
@@ -649,7 +681,8 @@ impl Acls {
         resource.name.get(..longest)
     }
 
-    /// Whether the ACLs allow the action on at least one resource of a kind, like Kafka's `authorizeByResourceType`.
+    /// Whether the ACLs allow the action on at least one resource of a kind, like Kafka's
+    /// `authorizeByResourceType`.
     #[must_use]
     pub fn allows_any_of_kind(
         &self,
@@ -662,7 +695,8 @@ impl Acls {
             acl.kind == kind && acl.allows && acl.applies_to(principal, address, action)
         });
         allow_acls.any(|acl| {
-            // Test a prefix with a longer name, because an ACL that denies one name does not deny everything that begins with it.
+            // Test a prefix with a longer name, because an ACL that denies one name does not deny
+            // everything that begins with it.
             let name = if acl.is_prefix {
                 format!("{}\0", acl.name)
             } else {
@@ -716,7 +750,8 @@ fn user_of(principal: &str) -> &str {
         .map_or(principal, |(_, user)| user)
 }
 
-/// Returns the ACLs under the longest key that is a prefix of `rest`. Shortens `rest`, so that repeated calls return the ACLs of all matching prefixes, longest first.
+/// Returns the ACLs under the longest key that is a prefix of `rest`. Shortens `rest`, so that
+/// repeated calls return the ACLs of all matching prefixes, longest first.
 fn next_prefix_match<'a>(by_name: &'a AclIndex, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
     while !rest.is_empty() {
         let (key, acls) = by_name

@@ -1,5 +1,5 @@
-//! The values of `admin.password` that nodes have started with, and the former passwords of their user. They keep a restart from
-//! bringing back a replaced password.
+//! The values of `admin.password` that nodes have started with, and the former passwords of their
+//! user. They keep a restart from bringing back a replaced password.
 //!
 //! A value is stored like any password, as salted SCRAM credentials. Nobody can log in with these.
 
@@ -13,11 +13,13 @@ use crate::scram::{Credential, ScramHash};
 /// A value of `admin.password` that a node has started with, or a former credential of its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdminPassword {
-    /// `None` for a former credential. A node's settings may have that password without the node having started with it.
+    /// `None` for a former credential. A node's settings may have that password without the node
+    /// having started with it.
     node: Option<i32>,
     pub(crate) user: String,
     pub(crate) credentials: BTreeMap<ScramHash, Credential>,
-    /// Whether something other than the setting has changed or removed a credential of the user since.
+    /// Whether something other than the setting has changed or removed a credential of the user
+    /// since.
     pub is_withdrawn: bool,
 }
 
@@ -59,7 +61,8 @@ impl AdminPasswords {
         newest.is_some_and(|entry| entry.matches(user, password))
     }
 
-    /// Whether `user` or any node had `password` before a command changed or removed a credential of `user`.
+    /// Whether `user` or any node had `password` before a command changed or removed a credential
+    /// of `user`.
     #[must_use]
     pub fn is_withdrawn(&self, user: &str, password: &[u8]) -> bool {
         self.0
@@ -71,9 +74,11 @@ impl AdminPasswords {
         self.0.iter()
     }
 
-    /// Adds an entry to the history of the `admin.password` setting. An entry is either a value that a node has started with, or a replaced credential of the admin user, which has no node.
+    /// Adds an entry to the history of the `admin.password` setting. An entry is either a value
+    /// that a node has started with, or a replaced credential of the admin user, which has no node.
     ///
-    /// Each node has a limit of entries, and so have the replaced credentials together. At the limit, the oldest one is dropped.
+    /// Each node has a limit of entries, and so have the replaced credentials together. At the
+    /// limit, the oldest one is dropped.
     pub(crate) fn record(&mut self, new_entry: AdminPassword) {
         let count_max = if new_entry.node.is_some() {
             ADMIN_PASSWORDS_PER_NODE_MAX
@@ -92,9 +97,13 @@ impl AdminPasswords {
         self.0.push(new_entry);
     }
 
-    /// Updates the history of the `admin.password` setting after the credential of `user` for `hash` was changed or removed. The history keeps a restarting node from bringing back an old password from its settings.
+    /// Updates the history of the `admin.password` setting after the credential of `user` for
+    /// `hash` was changed or removed. The history keeps a restarting node from bringing back an old
+    /// password from its settings.
     ///
-    /// Adds the `replaced` credentials to the history. Then marks all passwords of `user` there as withdrawn (never to be applied again), unless the new credential itself comes from the setting.
+    /// Adds the `replaced` credentials to the history. Then marks all passwords of `user` there as
+    /// withdrawn (never to be applied again), unless the new credential itself comes from the
+    /// setting.
     pub(crate) fn record_credential_change(
         &mut self,
         user: &str,
@@ -107,7 +116,8 @@ impl AdminPasswords {
             return;
         }
 
-        // Each hash gets its own entry, because a change covers one hash, and the hashes can have different passwords.
+        // Each hash gets its own entry, because a change covers one hash, and the hashes can have
+        // different passwords.
         for (replaced_hash, credential) in replaced {
             if !self.is_from_setting(replaced_hash, &credential) {
                 self.record(AdminPassword {
@@ -127,7 +137,8 @@ impl AdminPasswords {
         }
     }
 
-    /// Whether a node's recorded value has this credential. Salts are random, so only `PolicyChange::set_admin_password` sets such a one.
+    /// Whether a node's recorded value has this credential. Salts are random, so only
+    /// `PolicyChange::set_admin_password` sets such a one.
     fn is_from_setting(&self, hash: ScramHash, credential: &Credential) -> bool {
         self.0
             .iter()

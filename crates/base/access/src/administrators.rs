@@ -23,14 +23,17 @@ pub struct AdministratorSettings {
 }
 
 impl AdministratorSettings {
-    /// Rejects a change of users or ACLs that would remove the last administrator: a user who can log in and may alter the cluster. `author` is the user who requested the change.
+    /// Rejects a change of users or ACLs that would remove the last administrator: a user who can
+    /// log in and may alter the cluster. `author` is the user who requested the change.
     pub fn check_change(
         &self,
         before: &Policy,
         after: &Policy,
         author: Option<&Login>,
     ) -> Result<(), PolicyError> {
-        // The cluster does not store certificates or bearer tokens, so it has to guess who has one. It counts the author, if the author has used one. If such logins are enabled (`trusts_issuers`), it also counts every user without a password.
+        // The cluster does not store certificates or bearer tokens, so it has to guess who has one.
+        // It counts the author, if the author has used one. If such logins are enabled
+        // (`trusts_issuers`), it also counts every user without a password.
         let external_author = author.filter(|login| {
             matches!(
                 login.method(),
@@ -65,7 +68,9 @@ impl AdministratorSettings {
         self.find_administrator(policy, None, |_| false).is_some()
     }
 
-    /// Finds a user who can log in and may alter the cluster. `is_external` tells whether a user has a certificate or a bearer token, and so needs no password. `author`, the user who requests a change, is one more candidate.
+    /// Finds a user who can log in and may alter the cluster. `is_external` tells whether a user
+    /// has a certificate or a bearer token, and so needs no password. `author`, the user who
+    /// requests a change, is one more candidate.
     fn find_administrator<'a>(
         &'a self,
         policy: &'a Policy,
@@ -73,7 +78,8 @@ impl AdministratorSettings {
         is_external: impl Fn(&str) -> bool,
     ) -> Option<&'a str> {
         let can_log_in = |user: &str| {
-            // `listed_users` come from the settings, as in `sasl.jaas.config`. They are valid only if the user was never deleted.
+            // `listed_users` come from the settings, as in `sasl.jaas.config`. They are valid only
+            // if the user was never deleted.
             let is_listed = self.listed_users.iter().any(|listed| listed == user)
                 && Login::new(policy, user, AuthMethod::Jaas).is_ok();
             let has_external_credential = user != "ANONYMOUS" && is_external(user);

@@ -1,4 +1,5 @@
-//! Which topics hold copies that the broker has made of other topics' messages, such as dead letters and retries.
+//! Which topics hold copies that the broker has made of other topics' messages, such as dead
+//! letters and retries.
 //!
 //! A source is remembered by its name, until the topic with the copies is deleted.
 
@@ -30,7 +31,8 @@ impl CopySources {
         self.sources.contains_key(target)
     }
 
-    /// Returns the topics whose messages the broker may have copied into `target`, for example as dead letters, directly or through other topics.
+    /// Returns the topics whose messages the broker may have copied into `target`, for example as
+    /// dead letters, directly or through other topics.
     #[must_use]
     pub fn sources_of(&self, target: &str) -> BTreeSet<&str> {
         let mut visited = BTreeSet::new();
@@ -51,7 +53,9 @@ impl CopySources {
         self.sources.iter()
     }
 
-    /// Records that the broker copies messages from the topic `source` into the topic `target`. If `target` gets too many sources, they are all replaced with the wildcard [`ANY_SOURCE`], which bounds memory.
+    /// Records that the broker copies messages from the topic `source` into the topic `target`. If
+    /// `target` gets too many sources, they are all replaced with the wildcard [`ANY_SOURCE`],
+    /// which bounds memory.
     pub(crate) fn insert(&mut self, source: &str, target: &str) {
         if self.contains(source, target) {
             return;
@@ -65,7 +69,8 @@ impl CopySources {
         }
     }
 
-    /// Forgets a deleted topic that held copied messages. The topics that copied from it inherit its sources, because they may still hold those messages.
+    /// Forgets a deleted topic that held copied messages. The topics that copied from it inherit
+    /// its sources, because they may still hold those messages.
     pub(crate) fn remove(&mut self, target: &str) {
         let Some(sources) = self.sources.remove(target) else {
             return;

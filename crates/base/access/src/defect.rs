@@ -1,6 +1,8 @@
 //! Finds ACLs and quotas that do not do what they seem to do.
 //!
-//! Kafka's API stores such entries, as Kafka does, and earlier releases stored them too. A stored entry always keeps its literal meaning. Every other API runs these checks, and rejects the entry.
+//! Kafka's API stores such entries, as Kafka does, and earlier releases stored them too. A stored
+//! entry always keeps its literal meaning. Every other API runs these checks, and rejects the
+//! entry.
 
 use std::net::IpAddr;
 
@@ -79,7 +81,8 @@ fn join_action_names(actions: &[Action]) -> String {
 }
 
 impl PolicyMistake {
-    /// Whether an ACL or quota with this mistake matches no request at all. The listed mistakes do match, but only a client or resource that really has the odd name.
+    /// Whether an ACL or quota with this mistake matches no request at all. The listed mistakes do
+    /// match, but only a client or resource that really has the odd name.
     #[must_use]
     pub fn matches_nothing(&self) -> bool {
         !matches!(
@@ -92,7 +95,8 @@ impl PolicyMistake {
         )
     }
 
-    /// The error message for a user who tries to save an ACL with this mistake. `None` if saving it is allowed.
+    /// The error message for a user who tries to save an ACL with this mistake. `None` if saving it
+    /// is allowed.
     #[must_use]
     pub fn rejection_message(&self, acl: &Acl) -> Option<String> {
         // An operator who writes `User:user:7` means that name.
@@ -156,9 +160,11 @@ fn check_surrounding_blanks(name: &str) -> Option<PolicyMistake> {
 }
 
 impl Resource<'_> {
-    /// Returns the ACL operations that the broker ever checks on this resource. An ACL for any other operation has no effect.
+    /// Returns the ACL operations that the broker ever checks on this resource. An ACL for any
+    /// other operation has no effect.
     ///
-    /// Resources that Kafka lacks, such as MQTT topics, are pseudo-topics with a name prefix. A name without such a prefix gets all operations of topics.
+    /// Resources that Kafka lacks, such as MQTT topics, are pseudo-topics with a name prefix. A
+    /// name without such a prefix gets all operations of topics.
     #[must_use]
     pub fn checked_actions(self) -> &'static [Action] {
         use Action::*;
@@ -196,7 +202,9 @@ impl Resource<'_> {
         }
     }
 
-    /// Whether a request can be about a resource with this name. A topic resource is either a valid Kafka topic, or a pseudo-topic whose name prefix makes it stand for something else, such as an MQTT filter or an AMQP exchange.
+    /// Whether a request can be about a resource with this name. A topic resource is either a valid
+    /// Kafka topic, or a pseudo-topic whose name prefix makes it stand for something else, such as
+    /// an MQTT filter or an AMQP exchange.
     #[must_use]
     pub fn can_exist(self) -> bool {
         let name = self.name;
@@ -232,7 +240,8 @@ impl Resource<'_> {
         }
     }
 
-    /// Whether some valid resource name begins with this name, so that a prefixed ACL on it can match anything.
+    /// Whether some valid resource name begins with this name, so that a prefixed ACL on it can
+    /// match anything.
     fn is_possible_prefix(self) -> bool {
         let is_valid_with_suffix = |suffix: &str| {
             Resource {
@@ -250,7 +259,8 @@ impl Resource<'_> {
                 COPIES_ACL_PREFIX,
             ],
         };
-        // An AMQP exchange is named `@VHOST/NAME`. The prefix may end inside a `-XX` escape of the virtual host.
+        // An AMQP exchange is named `@VHOST/NAME`. The prefix may end inside a `-XX` escape of the
+        // virtual host.
         let ends_inside_vhost =
             self.name.starts_with('@') && ["/", "0/", "00/"].into_iter().any(is_valid_with_suffix);
 
@@ -284,7 +294,8 @@ fn is_escaped_vhost(vhost: &str) -> bool {
 }
 
 impl Acl {
-    /// Finds a likely mistake in this ACL, such as a name or host that can never match. `super_users` are the principals in `super.users`, to whom no denial applies.
+    /// Finds a likely mistake in this ACL, such as a name or host that can never match.
+    /// `super_users` are the principals in `super.users`, to whom no denial applies.
     #[must_use]
     pub fn find_mistake(&self, super_users: &[String]) -> Option<PolicyMistake> {
         let is_unspecified = self
@@ -307,7 +318,9 @@ impl Acl {
             .min_by_key(|mistake| !mistake.matches_nothing())
     }
 
-    /// Finds a likely mistake in the ACL's resource name, such as a wildcard character that would be taken literally. The name may be an MQTT filter, a NATS subject or an AMQP regex, which have different wildcards.
+    /// Finds a likely mistake in the ACL's resource name, such as a wildcard character that would
+    /// be taken literally. The name may be an MQTT filter, a NATS subject or an AMQP regex, which
+    /// have different wildcards.
     fn mistake_in_name(&self) -> Option<PolicyMistake> {
         let resource = Resource {
             kind: self.kind,
@@ -317,7 +330,8 @@ impl Acl {
             return None;
         }
 
-        // In NATS subjects and AMQP regexes, `*` has a meaning. Elsewhere, it is probably a wildcard that will not work.
+        // In NATS subjects and AMQP regexes, `*` has a meaning. Elsewhere, it is probably a
+        // wildcard that will not work.
         let has_literal_star = match resource.mqtt_filter() {
             Some(filter) => filter.ends_with('*'),
             // The topic name of an AMQP queue has `*` in an escaped form.
@@ -358,7 +372,8 @@ impl Acl {
         }
     }
 
-    /// Reports an ACL that has no effect, because the broker never checks its operation on its resource, or ignores its permission type there.
+    /// Reports an ACL that has no effect, because the broker never checks its operation on its
+    /// resource, or ignores its permission type there.
     fn mistake_in_action(&self) -> Option<PolicyMistake> {
         let checked = Resource {
             kind: self.kind,
@@ -372,7 +387,8 @@ impl Acl {
             });
         }
 
-        // The pseudo-topic `@purge:TOPIC` counts only in a deny ACL, and `@copies:TOPIC` only in an allow ACL.
+        // The pseudo-topic `@purge:TOPIC` counts only in a deny ACL, and `@copies:TOPIC` only in an
+        // allow ACL.
         let ignored_prefix = if self.allows {
             PURGE_ACL_PREFIX
         } else {
@@ -384,7 +400,8 @@ impl Acl {
 }
 
 impl QuotaEntity {
-    /// Finds a likely mistake in the names of this quota entity, such as `*` used as if it were a wildcard.
+    /// Finds a likely mistake in the names of this quota entity, such as `*` used as if it were a
+    /// wildcard.
     #[must_use]
     pub fn find_mistake(&self) -> Option<PolicyMistake> {
         self.parts().find_map(|(kind, name)| match name? {
@@ -402,7 +419,8 @@ impl QuotaEntity {
         })
     }
 
-    /// Normalizes the names of a quota entity that a person typed: `*` and `<default>` become the default entity, and surrounding blanks and `User:` are removed.
+    /// Normalizes the names of a quota entity that a person typed: `*` and `<default>` become the
+    /// default entity, and surrounding blanks and `User:` are removed.
     #[must_use]
     pub fn normalized(&self) -> QuotaEntity {
         let parts = self.parts().map(|(kind, name)| {
@@ -418,10 +436,12 @@ impl QuotaEntity {
         QuotaEntity::from_parts(parts).unwrap_or_default()
     }
 
-    /// Normalizes the names of a quota entity that a person typed. Fails with a message for that person if a quota for it would not match the intended clients.
+    /// Normalizes the names of a quota entity that a person typed. Fails with a message for that
+    /// person if a quota for it would not match the intended clients.
     pub fn normalize_and_check(&self) -> Result<QuotaEntity, String> {
         let entity = self.normalized();
-        // `User:user:7` looks like a doubled prefix. But an operator who wrote the first one really means the user `user:7`.
+        // `User:user:7` looks like a doubled prefix. But an operator who wrote the first one really
+        // means the user `user:7`.
         let user = self.user.as_ref().and_then(EntityName::text);
         let has_user_prefix = user.is_some_and(|name| name.starts_with(USER_PREFIX));
         match entity.find_mistake() {

@@ -1,7 +1,8 @@
 //! The password hashes of RabbitMQ and Mosquitto, so that their users keep their passwords.
 //!
-//! Such a hash is a [`Credential`] under [`ScramHash::Imported`]. Its stored key is the digest, and its server key names the scheme.
-//! It can check a password that a client sends, but it cannot take part in SCRAM.
+//! Such a hash is a [`Credential`] under [`ScramHash::Imported`]. Its stored key is the digest, and
+//! its server key names the scheme. It can check a password that a client sends, but it cannot take
+//! part in SCRAM.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +25,8 @@ const MOSQUITTO_SHA512: &str = "6";
 const MOSQUITTO_PBKDF2: &str = "7";
 
 impl Credential {
-    /// Parses a `password_hash` from a RabbitMQ definitions file. If the file names no algorithm, the length of the hash identifies it.
+    /// Parses a `password_hash` from a RabbitMQ definitions file. If the file names no algorithm,
+    /// the length of the hash identifies it.
     pub fn from_rabbitmq_hash(
         text: &str,
         algorithm: Option<&str>,
@@ -43,8 +45,8 @@ impl Credential {
         Ok(Credential::imported(scheme, salt, 1, digest))
     }
 
-    /// Encodes this credential as the password hash and the algorithm of a RabbitMQ definitions file. `None` unless it was imported
-    /// from one.
+    /// Encodes this credential as the password hash and the algorithm of a RabbitMQ definitions
+    /// file. `None` unless it was imported from one.
     #[must_use]
     pub fn to_rabbitmq(&self) -> Option<(String, &'static str)> {
         let (scheme, _) = RABBITMQ_SCHEMES
@@ -56,7 +58,8 @@ impl Credential {
         ))
     }
 
-    /// Parses the hash that follows the user name in a Mosquitto password file: `$6$SALT$DIGEST` or `$7$ITERATIONS$SALT$DIGEST`.
+    /// Parses the hash that follows the user name in a Mosquitto password file: `$6$SALT$DIGEST` or
+    /// `$7$ITERATIONS$SALT$DIGEST`.
     pub fn from_mosquitto_hash(text: &str) -> Result<Credential, &'static str> {
         let (scheme, iterations, salt, digest) = match Vec::from_iter(text.split('$'))[..] {
             ["", scheme @ MOSQUITTO_SHA512, salt, digest] => (scheme, "1", salt, digest),
@@ -95,9 +98,11 @@ impl Credential {
         }
     }
 
-    /// Whether `password` matches this hash that was imported from RabbitMQ or Mosquitto. For such a hash, `server_key` holds the name of the scheme, and `stored_key` holds the digest.
+    /// Whether `password` matches this hash that was imported from RabbitMQ or Mosquitto. For such
+    /// a hash, `server_key` holds the name of the scheme, and `stored_key` holds the digest.
     ///
-    /// The check takes at least as long as a SCRAM one. So guessing is no faster, and timing does not reveal that the user exists.
+    /// The check takes at least as long as a SCRAM one. So guessing is no faster, and timing does
+    /// not reveal that the user exists.
     pub(crate) fn verify_imported_password(&self, password: &[u8]) -> bool {
         let salt = &self.salt[..];
         let mut iterations_done = 0;

@@ -1,7 +1,8 @@
 //! Who may do what: users, ACLs, quotas and delegation tokens, and the SCRAM exchange.
 //!
-//! A [`Policy`] is the part of the cluster metadata that holds all four. A [`PolicyChange`] is the only way to
-//! another one. The order of fields and variants in these types is part of the metadata format.
+//! A [`Policy`] is the part of the cluster metadata that holds all four. A [`PolicyChange`] is the
+//! only way to another one. The order of fields and variants in these types is part of the metadata
+//! format.
 //!
 //! Deliberately absent: I/O, clocks and randomness. Callers pass in the time, salts and nonces.
 

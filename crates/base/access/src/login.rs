@@ -1,11 +1,13 @@
-//! Resolves every kind of credential to a user, and decides when an authenticated session has ended.
+//! Resolves every kind of credential to a user, and decides when an authenticated session has
+//! ended.
 
 use serde::{Deserialize, Serialize};
 
 use crate::policy::{PasswordVersion, Policy, PolicyError};
 use crate::user_id::UserId;
 
-/// An authenticated user, with its kind of credential. Only [`Login::new`] resolves a name to a user.
+/// An authenticated user, with its kind of credential. Only [`Login::new`] resolves a name to a
+/// user.
 ///
 /// Tokens of notifications carry it, so the order of fields and variants has to stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +61,9 @@ impl From<LoginEnded> for PolicyError {
 }
 
 impl Login {
-    /// Creates the session of a client whose credential for the name `user` is verified. Fails if the user is deleted, if the credential is revoked, or if it may belong to an earlier, deleted user with the same name.
+    /// Creates the session of a client whose credential for the name `user` is verified. Fails if
+    /// the user is deleted, if the credential is revoked, or if it may belong to an earlier,
+    /// deleted user with the same name.
     pub fn new(policy: &Policy, user: &str, method: AuthMethod) -> Result<Login, LoginEnded> {
         let id = policy.user_id(user).ok_or(LoginEnded::Deleted)?;
         if let Some(deletion) = policy.deletions().get(user)
@@ -77,7 +81,9 @@ impl Login {
         Ok(login)
     }
 
-    /// Checks that this authenticated session is still valid under the current users and credentials. Fails if the user was deleted, or the password, token or certificate key was revoked.
+    /// Checks that this authenticated session is still valid under the current users and
+    /// credentials. Fails if the user was deleted, or the password, token or certificate key was
+    /// revoked.
     pub fn check(&self, policy: &Policy) -> Result<(), LoginEnded> {
         if policy.user_id(&self.user) != Some(self.id) {
             return Err(LoginEnded::Deleted);
@@ -119,10 +125,12 @@ impl Login {
 }
 
 impl AuthMethod {
-    /// Whether the credential is known to have been issued after an earlier user with the same name was deleted at `deleted_ms`.
+    /// Whether the credential is known to have been issued after an earlier user with the same name
+    /// was deleted at `deleted_ms`.
     fn is_newer_than(&self, deleted_ms: i64) -> bool {
         match *self {
-            // The deletion has removed the user's stored passwords and tokens, so any that exists now is newer.
+            // The deletion has removed the user's stored passwords and tokens, so any that exists
+            // now is newer.
             AuthMethod::Password(_) | AuthMethod::Token(_) => true,
             AuthMethod::Certificate { issued_ms, .. }
             | AuthMethod::Bearer {

@@ -40,7 +40,9 @@ pub struct Policy {
     admin_passwords: Arc<AdminPasswords>,
 }
 
-/// The version of a user's stored password. It tells the current sessions from revoked ones. Both numbers are 0 for a user of an earlier release. The user itself has a [`UserId`], which outlasts its password.
+/// The version of a user's stored password. It tells the current sessions from revoked ones. Both
+/// numbers are 0 for a user of an earlier release. The user itself has a [`UserId`], which outlasts
+/// its password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordVersion {
     /// A random number, chosen when a user without a password gets one.
@@ -91,7 +93,8 @@ impl DelegationToken {
             .skip(1)
     }
 
-    /// The key of the certificate that asked for the token. `None` after another kind of login, and for a token of an earlier release.
+    /// The key of the certificate that asked for the token. `None` after another kind of login, and
+    /// for a token of an earlier release.
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
         self.id.rsplit_once('-').map(|(_, key_id)| key_id)
@@ -159,7 +162,8 @@ pub enum PolicyChange {
         /// The topic with the copies.
         target: String,
     },
-    /// Refuses every certificate with a key, for good, and removes the delegation tokens that the key has asked for.
+    /// Refuses every certificate with a key, for good, and removes the delegation tokens that the
+    /// key has asked for.
     RevokeKey {
         /// The key's id, in lower case.
         id: String,
@@ -200,7 +204,8 @@ impl PolicyChange {
         ScramHash::ALL.map(change).into()
     }
 
-    /// Returns the changes that record a value of the `admin.password` setting, and then make it the user's password.
+    /// Returns the changes that record a value of the `admin.password` setting, and then make it
+    /// the user's password.
     #[must_use]
     pub fn set_admin_password(admin_password: &AdminPassword) -> Vec<PolicyChange> {
         let credentials = admin_password.credentials.iter().map(|(hash, credential)| {
@@ -333,9 +338,11 @@ impl Policy {
         stored.or_else(|| self.users.contains_key(user).then(PasswordVersion::default))
     }
 
-    /// Whether open sessions have to be checked again after the policy has changed from `earlier` to this one. False means that all of them are still valid.
+    /// Whether open sessions have to be checked again after the policy has changed from `earlier`
+    /// to this one. False means that all of them are still valid.
     ///
-    /// True if a user's password version has changed, a delegation token was removed or shortened, or the deleted users or revoked certificate keys may have changed.
+    /// True if a user's password version has changed, a delegation token was removed or shortened,
+    /// or the deleted users or revoked certificate keys may have changed.
     #[must_use]
     pub fn may_end_sessions_of(&self, earlier: &Policy) -> bool {
         // Clones of a policy share their unchanged maps, so equal pointers save the comparison.
@@ -364,7 +371,8 @@ impl Policy {
         self.is_secured
     }
 
-    /// The values of `admin.password` that nodes have started with, and the former passwords of their user.
+    /// The values of `admin.password` that nodes have started with, and the former passwords of
+    /// their user.
     #[must_use]
     pub fn admin_passwords(&self) -> &AdminPasswords {
         &self.admin_passwords
@@ -405,14 +413,16 @@ impl Policy {
         &self.node_keys
     }
 
-    /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence. `client` has the client's user, client id or address.
+    /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence.
+    /// `client` has the client's user, client id or address.
     ///
     /// Returns the entity under which its usage is counted, and the rate per second.
     #[must_use]
     pub fn find_quota(&self, client: &QuotaEntity, kind: QuotaKind) -> Option<(QuotaEntity, f64)> {
         client.candidates().find_map(|entity| {
             let rate = self.quotas.get(&entity)?.get(&kind)?.get();
-            // Use the client's own names for the parts that the quota has. So under a default quota, each user, client id or address gets the full rate for itself.
+            // Use the client's own names for the parts that the quota has. So under a default
+            // quota, each user, client id or address gets the full rate for itself.
             let shared_by = QuotaEntity {
                 user: entity.user.and(client.user.clone()),
                 client: entity.client.and(client.client.clone()),
@@ -422,7 +432,8 @@ impl Policy {
         })
     }
 
-    /// Validates a change of users, ACLs, quotas or tokens against the current policy and its size limits.
+    /// Validates a change of users, ACLs, quotas or tokens against the current policy and its size
+    /// limits.
     pub fn check(&self, change: &PolicyChange) -> Result<(), PolicyError> {
         let ensure_exists = |exists: bool| exists.then_some(()).ok_or(PolicyError::NotFound);
         let ensure_below_limit =
@@ -532,7 +543,8 @@ impl Policy {
         }
     }
 
-    /// Applies a committed change of users, ACLs, quotas or tokens. It never fails, because `check` has validated the change.
+    /// Applies a committed change of users, ACLs, quotas or tokens. It never fails, because `check`
+    /// has validated the change.
     pub fn apply(&mut self, change: &PolicyChange) {
         match change {
             PolicyChange::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
@@ -688,14 +700,16 @@ impl Policy {
             .iter()
             .map(|(node, id)| PolicyChange::SetNodeKey(*node, Some(id.clone())));
         let secured = self.is_secured.then_some(PolicyChange::MarkSecured);
-        // The recorded values of `admin.password` have to follow the users, because setting a credential marks them as withdrawn.
+        // The recorded values of `admin.password` have to follow the users, because setting a
+        // credential marks them as withdrawn.
         let admin_passwords = self
             .admin_passwords
             .iter()
             .cloned()
             .map(PolicyChange::RecordAdminPassword);
 
-        // Password versions and revocations come before the tokens, because applying one searches all tokens.
+        // Password versions and revocations come before the tokens, because applying one searches
+        // all tokens.
         password_versions
             .chain(revocations)
             .chain(deletions)
@@ -813,7 +827,8 @@ fn check_acl(acl: &Acl) -> Result<(), PolicyError> {
     )
 }
 
-/// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive number.
+/// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive
+/// number.
 fn check_quota(
     entity: &QuotaEntity,
     kind: QuotaKind,

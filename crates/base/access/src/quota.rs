@@ -50,7 +50,8 @@ impl QuotaKind {
     }
 }
 
-/// The value of a quota. It stores the bits of an `f64`, so that metadata records can be compared for equality.
+/// The value of a quota. It stores the bits of an `f64`, so that metadata records can be compared
+/// for equality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate(u64);
 
@@ -115,7 +116,8 @@ impl QuotaEntity {
         }
     }
 
-    /// Builds a quota entity from Kafka's pairs of entity type and name. A name of `None` is the default entity. Returns `None` if a type is unknown or comes twice.
+    /// Builds a quota entity from Kafka's pairs of entity type and name. A name of `None` is the
+    /// default entity. Returns `None` if a type is unknown or comes twice.
     pub fn from_parts<'a>(
         parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Option<QuotaEntity> {
@@ -149,7 +151,8 @@ impl QuotaEntity {
             .filter_map(|(kind, name)| Some((kind, name.as_ref()?.text())))
     }
 
-    /// Lists the entities whose quota may apply to this client, in Kafka's order of precedence. Each part is tried with its name, then as the default, then left out.
+    /// Lists the entities whose quota may apply to this client, in Kafka's order of precedence.
+    /// Each part is tried with its name, then as the default, then left out.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = QuotaEntity> {
         let alternatives = |part: &Option<EntityName>| {
             let name_then_default = part

@@ -1,4 +1,5 @@
-//! The regular expressions of RabbitMQ's policies and permissions. As there, one matches anywhere in a name unless it has anchors.
+//! The regular expressions of RabbitMQ's policies and permissions. As there, one matches anywhere
+//! in a name unless it has anchors.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,7 +25,8 @@ impl Regex {
         self.compiled().as_ref().map(drop).map_err(Clone::clone)
     }
 
-    /// Whether the expression matches anywhere in `name`. One that is invalid, or takes too many steps, matches nothing.
+    /// Whether the expression matches anywhere in `name`. One that is invalid, or takes too many
+    /// steps, matches nothing.
     #[must_use]
     pub fn is_match(&self, name: &str) -> bool {
         self.as_str() == ".*"
@@ -34,7 +36,8 @@ impl Regex {
                 .is_ok_and(|regex| regex.is_match(name).unwrap_or(false))
     }
 
-    /// Returns the compiled expression, or why it is invalid or too large. The first call compiles it and caches the result.
+    /// Returns the compiled expression, or why it is invalid or too large. The first call compiles
+    /// it and caches the result.
     fn compiled(&self) -> &Result<fancy_regex::Regex, String> {
         self.0.1.get_or_init(|| {
             let text = self.as_str();
@@ -44,12 +47,14 @@ impl Regex {
                 ));
             }
 
-            // The size limit applies to each part of the expression separately, and each group or escape can begin a part.
+            // The size limit applies to each part of the expression separately, and each group or
+            // escape can begin a part.
             let parts = 1 + text.matches(['(', '\\']).count();
             let mut builder = RegexBuilder::new(&translate_pcre(text));
             builder
                 .backtrack_limit(REGEX_STEPS_MAX)
-                // The divisor is capped, so that an expression with many small parts still compiles.
+                // The divisor is capped, so that an expression with many small parts still
+                // compiles.
                 .delegate_size_limit(REGEX_BYTES_MAX / parts.min(16));
             builder
                 .build()
@@ -58,7 +63,8 @@ impl Regex {
     }
 }
 
-/// Rewrites an expression so that it means what it does in RabbitMQ's PCRE: `\w` and `\d` cover only ASCII, and `\Q…\E` quotes text.
+/// Rewrites an expression so that it means what it does in RabbitMQ's PCRE: `\w` and `\d` cover
+/// only ASCII, and `\Q…\E` quotes text.
 fn translate_pcre(mut text: &str) -> String {
     let mut rewritten = String::new();
     while let Some((before, rest)) = text.split_once('\\') {

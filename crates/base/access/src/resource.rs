@@ -141,28 +141,34 @@ impl Action {
     }
 }
 
-/// The pseudo-topic `mqtt:PATTERN` stands for MQTT topics. No real topic has a colon, and Kafka's tools can manage such ACLs.
+/// The pseudo-topic `mqtt:PATTERN` stands for MQTT topics. No real topic has a colon, and Kafka's
+/// tools can manage such ACLs.
 pub const MQTT_ACL_PREFIX: &str = "mqtt:";
 /// The pseudo-topic `nats:PATTERN` stands for NATS subjects.
 pub const NATS_ACL_PREFIX: &str = "nats:";
-/// The pseudo-topic `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
+/// The pseudo-topic `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a
+/// permission of RabbitMQ does.
 pub const AMQP_ACL_PREFIX: &str = "amqp:";
-/// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers it.
+/// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers
+/// it.
 pub const NOTIFY_APP_ACL_PREFIX: &str = "@notify:";
 /// The topic `@schema:SUBJECT` stands for a subject of the schema registry.
 pub const SCHEMA_ACL_PREFIX: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
 pub const PURGE_ACL_PREFIX: &str = "@purge:";
-/// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
+/// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the
+/// sources of its copies.
 pub const COPIES_ACL_PREFIX: &str = "@copies:";
 
-/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP_ACL_PREFIX`] ACL.
+/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the
+/// user has an [`AMQP_ACL_PREFIX`] ACL.
 pub const MANAGEMENT_ACL_TOPIC: &str = "@management";
 
-/// Followed by a group's name, this is the topic where the group's failed messages wait for a retry. The prefix `retry.` would collide
-/// with topics that users have.
+/// Followed by a group's name, this is the topic where the group's failed messages wait for a
+/// retry. The prefix `retry.` would collide with topics that users have.
 pub const RETRY_PREFIX: &str = "walser-retry.";
-/// The topic with the events of RocketMQ's messages. The key of a record is a message id, and its value is JSON.
+/// The topic with the events of RocketMQ's messages. The key of a record is a message id, and its
+/// value is JSON.
 pub const TRACE_TOPIC: &str = "walser-trace";
 
 /// The internal topics. A test compares this list with the broker's table of them.
@@ -234,8 +240,8 @@ impl<'a> Resource<'a> {
         (self.kind == ResourceKind::Topic && !vhost.contains(':')).then_some((vhost, name))
     }
 
-    /// Whether the action reads an internal topic or changes its settings. Such a topic holds the data of all users, so access to it
-    /// bypasses the ACLs about that data.
+    /// Whether the action reads an internal topic or changes its settings. Such a topic holds the
+    /// data of all users, so access to it bypasses the ACLs about that data.
     #[must_use]
     pub fn exposes_internal_topic(self, action: Action) -> bool {
         matches!(action, Action::Read | Action::AlterConfigs)
@@ -243,13 +249,15 @@ impl<'a> Resource<'a> {
             && INTERNAL_TOPICS.contains(&self.name)
     }
 
-    /// Whether the action exposes the data of other users: it reads or reconfigures an internal topic, or the resource is a notification app.
+    /// Whether the action exposes the data of other users: it reads or reconfigures an internal
+    /// topic, or the resource is a notification app.
     pub(crate) fn exposes_other_users(self, action: Action) -> bool {
         self.exposes_internal_topic(action)
             || (self.kind == ResourceKind::Topic && self.name.starts_with(NOTIFY_APP_ACL_PREFIX))
     }
 
-    /// Whether the action reads a retry or trace topic, into which the broker may have copied data from any topic.
+    /// Whether the action reads a retry or trace topic, into which the broker may have copied data
+    /// from any topic.
     #[must_use]
     pub fn reads_retry_or_trace(self, action: Action) -> bool {
         (action, self.kind) == (Action::Read, ResourceKind::Topic)

@@ -183,7 +183,9 @@ impl Credential {
 
 const CLIENT_KEY: &[u8] = b"Client Key";
 
-/// Splits off the GS2 header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the authorization identity, if the client names one, and the rest of the message. Returns `None` if the header is malformed or demands channel binding.
+/// Splits off the GS2 header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the
+/// authorization identity, if the client names one, and the rest of the message. Returns `None` if
+/// the header is malformed or demands channel binding.
 #[must_use]
 pub fn split_gs2_header(message: &str) -> Option<(Option<String>, &str)> {
     let rest = message
@@ -208,7 +210,8 @@ pub struct ScramClientFirst {
 }
 
 impl ScramClientFirst {
-    /// Parses a client's first message. `None` if it is malformed, or if the client wants to act as another user.
+    /// Parses a client's first message. `None` if it is malformed, or if the client wants to act as
+    /// another user.
     #[must_use]
     pub fn parse(message: &str) -> Option<ScramClientFirst> {
         let (authzid, bare) = split_gs2_header(message)?;
@@ -228,7 +231,8 @@ impl ScramClientFirst {
         })
     }
 
-    /// Builds SCRAM's server-first message. `server_nonce` has to be random, printable and without commas.
+    /// Builds SCRAM's server-first message. `server_nonce` has to be random, printable and without
+    /// commas.
     #[must_use]
     pub fn server_first_message(&self, credential: &Credential, server_nonce: &str) -> String {
         format!(
@@ -239,7 +243,8 @@ impl ScramClientFirst {
         )
     }
 
-    /// Verifies SCRAM's client-final message (RFC 5802). Returns the server-final message, or `None` if the client's message is malformed or its proof is wrong.
+    /// Verifies SCRAM's client-final message (RFC 5802). Returns the server-final message, or
+    /// `None` if the client's message is malformed or its proof is wrong.
     #[must_use]
     pub fn verify(
         &self,
@@ -274,7 +279,8 @@ impl ScramClientFirst {
             .then(|| server_final_message(hash, credential, &auth_message))
     }
 
-    /// Builds SCRAM's client-first message. `is_token` says that `user` is the id of a delegation token. `nonce` has to be random, printable and without commas.
+    /// Builds SCRAM's client-first message. `is_token` says that `user` is the id of a delegation
+    /// token. `nonce` has to be random, printable and without commas.
     #[must_use]
     pub fn new(user: &str, is_token: bool, nonce: &str) -> ScramClientFirst {
         let escaped_user = user.replace('=', "=3D").replace(',', "=2C");
@@ -297,7 +303,8 @@ impl ScramClientFirst {
         format!("{}{}", self.gs2_header, self.client_first_bare)
     }
 
-    /// Computes SCRAM's client-final message (RFC 5802) from the server-first message. Returns `None` if that is malformed, or its iteration count is out of range.
+    /// Computes SCRAM's client-final message (RFC 5802) from the server-first message. Returns
+    /// `None` if that is malformed, or its iteration count is out of range.
     #[must_use]
     pub fn client_final(
         &self,
@@ -338,7 +345,8 @@ impl ScramClientFirst {
     }
 }
 
-/// The client's result of a SCRAM challenge: its final message, and what it expects from the server.
+/// The client's result of a SCRAM challenge: its final message, and what it expects from the
+/// server.
 #[derive(Debug)]
 pub struct ScramClientFinal {
     /// The client's last message.
@@ -363,7 +371,8 @@ fn xor(a: &[u8], b: &[u8]) -> Option<Vec<u8>> {
     (a.len() == b.len()).then(|| a.iter().zip(b).map(|(a, b)| a ^ b).collect())
 }
 
-/// Decodes a SASL name, in which `=2C` is a comma and `=3D` an equals sign. Returns `None` if the name is empty or malformed.
+/// Decodes a SASL name, in which `=2C` is a comma and `=3D` an equals sign. Returns `None` if the
+/// name is empty or malformed.
 fn unescape(name: &str) -> Option<String> {
     let mut escapes = name.split('=').skip(1);
     let is_valid = escapes.all(|rest| rest.starts_with("2C") || rest.starts_with("3D"));

@@ -5,9 +5,11 @@ use ring::{aead, hmac};
 use crate::secret::Secret;
 
 impl Secret {
-    /// Encrypts and authenticates `plaintext` with a key derived from this secret and `purpose`. Returns the nonce followed by the ciphertext.
+    /// Encrypts and authenticates `plaintext` with a key derived from this secret and `purpose`.
+    /// Returns the nonce followed by the ciphertext.
     ///
-    /// The nonce is a keyed hash of `plaintext`, so two different values never share one, and equal values give equal results.
+    /// The nonce is a keyed hash of `plaintext`, so two different values never share one, and equal
+    /// values give equal results.
     #[must_use]
     pub fn seal(&self, purpose: &str, plaintext: &[u8]) -> Option<Vec<u8>> {
         let hash = self.derive(&[purpose.as_bytes(), b" nonce ", plaintext].concat());
@@ -21,7 +23,8 @@ impl Secret {
         Some([nonce.as_slice(), &sealed].concat())
     }
 
-    /// Undoes [`Secret::seal`]. `None` if another secret or purpose has sealed the bytes, or if they were changed.
+    /// Undoes [`Secret::seal`]. `None` if another secret or purpose has sealed the bytes, or if
+    /// they were changed.
     #[must_use]
     pub fn unseal(&self, purpose: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = sealed.split_first_chunk()?;

@@ -14,7 +14,8 @@ use tokio::task::futures::TaskLocalFuture;
 
 use crate::text::truncate_text;
 
-/// How many topics or filters a connection remembers that it reads. The same limit applies to those that it writes.
+/// How many topics or filters a connection remembers that it reads. The same limit applies to those
+/// that it writes.
 pub const USED_NAMES_MAX: usize = 8;
 const TOTALS_CACHE_TTL_MS: u64 = 5_000;
 /// The time that a protocol has to tell its client that an operator closes the connection.
@@ -96,7 +97,8 @@ pub struct ConnectionTotals {
 pub struct Registration(Arc<Connections>, Arc<Connection>);
 
 impl Connections {
-    /// Creates an empty table of connections. Its connection ids start at a value derived from the time, so that an id from before a restart does not name another connection.
+    /// Creates an empty table of connections. Its connection ids start at a value derived from the
+    /// time, so that an id from before a restart does not name another connection.
     #[must_use]
     pub fn new(env: env::Env) -> Arc<Connections> {
         let last_id = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
@@ -110,7 +112,8 @@ impl Connections {
         })
     }
 
-    /// Adds a client connection to the table that operators can list, and assigns its id. It stays there until the returned registration is dropped.
+    /// Adds a client connection to the table that operators can list, and assigns its id. It stays
+    /// there until the returned registration is dropped.
     #[must_use]
     pub fn register(
         self: &Arc<Connections>,
@@ -164,7 +167,9 @@ impl Connections {
         Some(connection)
     }
 
-    /// Closes a connection at an operator's request. A protocol that awaits [`close_requested`] gets a grace period to tell its client why, and any other is shut down at once. Returns the connection, if it was open.
+    /// Closes a connection at an operator's request. A protocol that awaits [`close_requested`]
+    /// gets a grace period to tell its client why, and any other is shut down at once. Returns the
+    /// connection, if it was open.
     #[must_use]
     pub fn close_gracefully(&self, id: u64) -> Option<Arc<Connection>> {
         let connection = self.get(id)?;
@@ -183,8 +188,8 @@ impl Connections {
         Some(connection)
     }
 
-    /// The bytes received and sent by all connections of one protocol. Counting visits all connections, so the result is cached for
-    /// five seconds.
+    /// The bytes received and sent by all connections of one protocol. Counting visits all
+    /// connections, so the result is cached for five seconds.
     #[must_use]
     pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
         let now_ms = self.env.clock.wall_ms();
@@ -198,7 +203,8 @@ impl Connections {
             .map_or([0; 2], |totals| totals.traffic)
     }
 
-    /// Returns, for each protocol that has had a connection, the number of open connections and the traffic of the open and closed ones.
+    /// Returns, for each protocol that has had a connection, the number of open connections and the
+    /// traffic of the open and closed ones.
     #[must_use]
     pub fn totals(&self) -> BTreeMap<&'static str, ConnectionTotals> {
         let (mut totals, open) = {
@@ -249,7 +255,8 @@ impl Connection {
 }
 
 impl Registration {
-    /// Wraps the future that `serve` returns, so that the `record_*` functions inside it update the registered connection. `serve` gets the registration, and decides when to drop it.
+    /// Wraps the future that `serve` returns, so that the `record_*` functions inside it update the
+    /// registered connection. `serve` gets the registration, and decides when to drop it.
     pub fn scope<F: Future>(
         registration: Option<Registration>,
         serve: impl FnOnce(Option<Registration>) -> F,
@@ -272,7 +279,8 @@ impl Drop for Registration {
     }
 }
 
-/// Updates the client details of the current task's connection. Does nothing outside the task of a connection.
+/// Updates the client details of the current task's connection. Does nothing outside the task of a
+/// connection.
 fn update_client_details(update: impl FnOnce(&mut ClientDetails)) {
     _ = CURRENT.try_with(|current| {
         current
@@ -281,7 +289,8 @@ fn update_client_details(update: impl FnOnce(&mut ClientDetails)) {
     });
 }
 
-/// Returns a future that completes when an operator asks to close the current task's connection. Outside the task of a connection, it never completes.
+/// Returns a future that completes when an operator asks to close the current task's connection.
+/// Outside the task of a connection, it never completes.
 pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
     let (sender, receiver) = oneshot::channel();
     if let Ok(Some(connection)) = CURRENT.try_with(Clone::clone) {
@@ -346,7 +355,8 @@ enum NameKind {
     Filter,
 }
 
-/// Adds a topic or filter to a connection's recently used names unless it is there, and evicts the oldest if the list is full.
+/// Adds a topic or filter to a connection's recently used names unless it is there, and evicts the
+/// oldest if the list is full.
 fn add_used_name(names: &mut Vec<UsedName>, name: &str, kind: NameKind) {
     let name = truncate_text(name);
     if !names.iter().any(|used| *used.name == *name) {

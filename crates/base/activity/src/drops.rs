@@ -1,6 +1,7 @@
 //! The last messages that this process has dropped, and the last requests that it has rejected.
 //!
-//! Each reason has a buffer of its own, so that a flood of one does not push the others out. Repetitions share an entry.
+//! Each reason has a buffer of its own, so that a flood of one does not push the others out.
+//! Repetitions share an entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -68,7 +69,9 @@ impl<'a> DropDetails<'a> {
     }
 }
 
-/// Records `count` dropped messages or rejected requests in memory, for operators to inspect. Merges them into a recent entry with the same client, topic and detail, if its offsets end right before this one.
+/// Records `count` dropped messages or rejected requests in memory, for operators to inspect.
+/// Merges them into a recent entry with the same client, topic and detail, if its offsets end right
+/// before this one.
 ///
 /// Inside the task of a connection, that connection's protocol is used in place of `protocol`.
 #[cold]

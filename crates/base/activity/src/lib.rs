@@ -1,6 +1,8 @@
-//! What clients do on a node, for its operator: the open [`Connections`], and the last [`drops`] and rejections.
+//! What clients do on a node, for its operator: the open [`Connections`], and the last [`drops`]
+//! and rejections.
 //!
-//! The task of a connection knows its entry, so any layer can add to it without a parameter. Outside such a task that does nothing.
+//! The task of a connection knows its entry, so any layer can add to it without a parameter.
+//! Outside such a task that does nothing.
 //!
 //! Invariants: nothing here is stored or decides anything, and the memory of each entry is bounded.
 

@@ -1,10 +1,12 @@
 //! The deadlines of a state machine, in their order. There is no clock: callers pass the time.
 //!
-//! An owner remembers its own deadline, and passes it again to cancel it. So a deadline costs only one entry of a map.
+//! An owner remembers its own deadline, and passes it again to cancel it. So a deadline costs only
+//! one entry of a map.
 
 use std::collections::BTreeMap;
 
-/// Deadlines of the type `T`, each for the key `K` of its owner. Equal ones are in the order of their keys.
+/// Deadlines of the type `T`, each for the key `K` of its owner. Equal ones are in the order of
+/// their keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deadlines<T, K, V = ()>(BTreeMap<(T, K), V>);
 

@@ -1,8 +1,10 @@
-//! The attribute `env::boxed`, which turns an `async fn` into a function that returns a boxed future.
+//! The attribute `env::boxed`, which turns an `async fn` into a function that returns a boxed
+//! future.
 //!
-//! **Invariant:** the new signature has no `where` clause. rustc does not reuse a proof of `Send` under a bound between
-//! lifetimes, so each such function would prove it again for every type that it holds, often the whole broker.
-//! That rules out `async-recursion` and `async-trait`. Instead, the arguments and the future share one lifetime.
+//! **Invariant:** the new signature has no `where` clause. rustc does not reuse a proof of `Send`
+//! under a bound between lifetimes, so each such function would prove it again for every type that
+//! it holds, often the whole broker. That rules out `async-recursion` and `async-trait`. Instead,
+//! the arguments and the future share one lifetime.
 
 use proc_macro::TokenStream;
 use proc_macro2::TokenStream as Tokens;
@@ -13,8 +15,9 @@ use syn::{
     parse_quote,
 };
 
-/// The future is `Send`, unless the attribute is `#[env::boxed(?Send)]`. It lives as long as the function's first named
-/// lifetime, if there is one. A type parameter has to be `'static`, or behind a reference.
+/// The future is `Send`, unless the attribute is `#[env::boxed(?Send)]`. It lives as long as the
+/// function's first named lifetime, if there is one. A type parameter has to be `'static`, or
+/// behind a reference.
 #[proc_macro_attribute]
 pub fn boxed(argument: TokenStream, function: TokenStream) -> TokenStream {
     expand(argument.into(), function.into())
@@ -84,7 +87,8 @@ fn first_lifetime(generics: &mut Generics) -> Lifetime {
 
 /// Gives the future's lifetime to each elided lifetime that is not behind a reference.
 ///
-/// Those behind a reference outlive it in any case. They stay elided, because they may be invariant.
+/// Those behind a reference outlive it in any case. They stay elided, because they may be
+/// invariant.
 struct NameElided<'a>(&'a Lifetime);
 
 impl VisitMut for NameElided<'_> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::clock;
 use crate::machine::Env;
 
-/// The exponential backoff before the next retry: `initial`, doubled once per earlier failure, and at most `max`.
+/// The exponential backoff before the next retry: `initial`, doubled once per earlier failure, and
+/// at most `max`.
 #[must_use]
 pub fn exponential_backoff(initial: Duration, max: Duration, earlier_failures: u32) -> Duration {
     initial
@@ -23,7 +24,8 @@ pub struct Backoff<'a> {
 }
 
 impl<'a> Backoff<'a> {
-    /// For an operation that may be retried until `timeout` has passed. The waits double from `initial_wait` up to `max_wait`.
+    /// For an operation that may be retried until `timeout` has passed. The waits double from
+    /// `initial_wait` up to `max_wait`.
     pub fn new(
         env: &'a Env,
         initial_wait: Duration,
@@ -44,7 +46,8 @@ impl<'a> Backoff<'a> {
         self.deadline.saturating_sub(self.env.clock.monotonic())
     }
 
-    /// Sleeps before the next retry, with jitter, and doubles the following wait. Returns false without sleeping if that would pass the deadline.
+    /// Sleeps before the next retry, with jitter, and doubles the following wait. Returns false
+    /// without sleeping if that would pass the deadline.
     pub async fn wait(&mut self) -> bool {
         // Between half of the wait and all of it, so that many clients do not retry at the same
         // moment.

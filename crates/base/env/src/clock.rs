@@ -13,7 +13,8 @@ pub trait Clock: Send + Sync + Debug {
     /// Milliseconds since the Unix epoch. May jump forwards and backwards.
     fn wall_ms(&self) -> i64;
 
-    /// The upper bound of the wall time, if the clock is in doubt. A message that is stamped with it never seems older than it is.
+    /// The upper bound of the wall time, if the clock is in doubt. A message that is stamped with
+    /// it never seems older than it is.
     fn latest_ms(&self) -> i64 {
         self.wall_ms()
     }
@@ -182,7 +183,8 @@ impl Timer {
                 Poll::Pending
             };
         }
-        // Without `unconstrained`, `Pending` could also mean that the task has used up tokio's cooperative budget. The timer would then have no waker.
+        // Without `unconstrained`, `Pending` could also mean that the task has used up tokio's
+        // cooperative budget. The timer would then have no waker.
         let poll_result = pin!(tokio::task::unconstrained(self.sleep.as_mut())).poll(context);
         self.waker = poll_result.is_pending().then(|| context.waker().clone());
         poll_result

@@ -63,13 +63,13 @@ pub trait Disk: Send + Sync + Debug {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// Creates a directory and its missing parents. It may already exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Like [`Disk::create_dir_all`], for a directory that only its owner may enter. Its parents get the usual permissions, and an
-    /// existing directory keeps its own.
+    /// Like [`Disk::create_dir_all`], for a directory that only its owner may enter. Its parents
+    /// get the usual permissions, and an existing directory keeps its own.
     fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
         self.create_dir_all(path)
     }
-    /// Like [`Disk::create_dir_all`], for a private directory: only its owner and its group have permissions on it. An existing
-    /// directory keeps its own.
+    /// Like [`Disk::create_dir_all`], for a private directory: only its owner and its group have
+    /// permissions on it. An existing directory keeps its own.
     fn create_private_dir(&self, path: &Path) -> io::Result<()> {
         self.create_dir_all(path)
     }
@@ -80,7 +80,8 @@ pub trait Disk: Send + Sync + Debug {
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes all earlier changes in the directory `path` and below it durable, and reports write
-    /// errors. Needs a free descriptor, except on Linux 5.8 and later after [`Disk::watch_write_errors`].
+    /// errors. Needs a free descriptor, except on Linux 5.8 and later after
+    /// [`Disk::watch_write_errors`].
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// After this call, [`Disk::sync_all`] with the same path reports every failed write-back, even
     /// one that another caller's sync has already reported.
@@ -104,7 +105,8 @@ pub trait Disk: Send + Sync + Debug {
     fn make_secret(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
-    /// Gives `to` the owner of `from`, if this process may. So a node can still read a secret that root has replaced.
+    /// Gives `to` the owner of `from`, if this process may. So a node can still read a secret that
+    /// root has replaced.
     fn copy_owner(&self, _from: &Path, _to: &Path) {}
     /// Locks a file against other processes, and creates it if missing. Does not wait:
     /// `ErrorKind::WouldBlock` means that another process holds the lock.
@@ -138,7 +140,8 @@ pub trait File: Send + Sync + Debug {
     }
     /// Asks the system to start reading part of the file into memory. This is only a hint.
     fn prefetch(&self, _position: u64, _len: u64) {}
-    /// Asks the system to start writing the file, and to drop what is written from memory. This is only a hint.
+    /// Asks the system to start writing the file, and to drop what is written from memory. This is
+    /// only a hint.
     fn evict(&self) {}
     /// Like [`File::read_at`], but leaves nothing in the page cache that was not there before.
     /// Meant for large amounts of data that are read once. Reads with a page-aligned position,
@@ -157,8 +160,8 @@ pub trait File: Send + Sync + Debug {
     fn allocate(&self, position: u64, len: u64) -> io::Result<()>;
     /// When the content was last changed, in milliseconds since the Unix epoch.
     fn modified_ms(&self) -> io::Result<i64>;
-    /// When the file was created, in nanoseconds since 1970, if the file system knows. On Linux, no program can set
-    /// this time, so it tells a file from a copy of it.
+    /// When the file was created, in nanoseconds since 1970, if the file system knows. On Linux, no
+    /// program can set this time, so it tells a file from a copy of it.
     fn created_ns(&self) -> Option<i128> {
         None
     }
@@ -176,7 +179,8 @@ impl dyn File + '_ {
         })
     }
 
-    /// Reads exactly `bytes.len()` bytes with [`File::read_uncached`], or fails with `UnexpectedEof`.
+    /// Reads exactly `bytes.len()` bytes with [`File::read_uncached`], or fails with
+    /// `UnexpectedEof`.
     pub fn read_exact_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<()> {
         read_exact_with(bytes, position, |bytes, position| {
             self.read_uncached(bytes, position)
@@ -184,7 +188,8 @@ impl dyn File + '_ {
     }
 }
 
-/// Calls `read` until `bytes` is full, and retries after interruptions. Fails with `UnexpectedEof` if the file ends first.
+/// Calls `read` until `bytes` is full, and retries after interruptions. Fails with `UnexpectedEof`
+/// if the file ends first.
 fn read_exact_with(
     mut bytes: &mut [u8],
     mut position: u64,
@@ -277,7 +282,8 @@ impl dyn Disk + '_ {
         self.replace_with_mode(path, content, OpenMode::CreateSecret)
     }
 
-    /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory. The temporary file is opened with `mode`.
+    /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the
+    /// directory. The temporary file is opened with `mode`.
     fn replace_with_mode(&self, path: &Path, content: &[u8], mode: OpenMode) -> io::Result<()> {
         let temp_path = PathBuf::from(format!("{}.tmp", path.display()));
         // `CreateSecret` fails if the file exists, and a crash may have left one.

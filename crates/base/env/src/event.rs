@@ -1,7 +1,7 @@
 //! Wakes a task from a thread outside the runtime, at the cost of one wake-up.
 //!
-//! A waker costs two: tokio wakes an idle worker, and that one wakes another in case there is more work. It does not do
-//! that for a descriptor that becomes readable.
+//! A waker costs two: tokio wakes an idle worker, and that one wakes another in case there is more
+//! work. It does not do that for a descriptor that becomes readable.
 
 use std::os::fd::OwnedFd;
 
@@ -12,7 +12,8 @@ use tokio::sync::Notify;
 use crate::net::network::Net;
 use crate::os;
 
-/// A notification for one task. If the task is not waiting, the notification is stored for its next wait.
+/// A notification for one task. If the task is not waiting, the notification is stored for its next
+/// wait.
 #[derive(Debug)]
 pub struct Event {
     /// `None` in a simulation, and on a system without `eventfd`.
@@ -21,7 +22,8 @@ pub struct Event {
 }
 
 impl Event {
-    /// Creates a notification that a thread outside the runtime can send to a task. It uses an `eventfd` where there is one, and tokio's `Notify` elsewhere and in a simulation.
+    /// Creates a notification that a thread outside the runtime can send to a task. It uses an
+    /// `eventfd` where there is one, and tokio's `Notify` elsewhere and in a simulation.
     ///
     /// Call this within the runtime of the task that will wait for it.
     #[must_use]
@@ -52,13 +54,15 @@ impl Event {
         }
     }
 
-    /// Waits for the next notification from another thread, through the `eventfd` or else through tokio's `Notify`. Returns false if the runtime is stopping.
+    /// Waits for the next notification from another thread, through the `eventfd` or else through
+    /// tokio's `Notify`. Returns false if the runtime is stopping.
     pub async fn notified(&self) -> bool {
         let Some(descriptor) = &self.descriptor else {
             self.fallback.notified().await;
             return true;
         };
-        // The `eventfd` is polled edge-triggered and each write is an edge, so nobody has to read its counter.
+        // The `eventfd` is polled edge-triggered and each write is an edge, so nobody has to read
+        // its counter.
         descriptor
             .readable()
             .await

@@ -1,4 +1,5 @@
-//! The recent latency of one kind of operation. A cluster compares these values to find a slow node.
+//! The recent latency of one kind of operation. A cluster compares these values to find a slow
+//! node.
 //!
 //! All times are those of the monotonic clock. The lock is held for a few instructions.
 
@@ -30,12 +31,14 @@ struct LatencyState {
 pub struct DiskLatency {
     /// The syncs that acknowledgements wait for.
     pub syncs: Latency,
-    /// A small write, sync and read, which costs the same on every node. A node that is alone makes none.
+    /// A small write, sync and read, which costs the same on every node. A node that is alone makes
+    /// none.
     pub probes: Latency,
 }
 
 impl Latency {
-    /// Records that an operation begins. If none was in flight, the time without progress counts from `now`. [`Latency::end`] has to follow.
+    /// Records that an operation begins. If none was in flight, the time without progress counts
+    /// from `now`. [`Latency::end`] has to follow.
     pub fn begin(&self, now: Duration) {
         let mut state = self.0.lock();
         if state.in_flight == 0 {
@@ -44,7 +47,8 @@ impl Latency {
         state.in_flight += 1;
     }
 
-    /// Records that an operation has ended after `duration`. A caller that does not use [`Latency::stalled_for`] need not call [`Latency::begin`].
+    /// Records that an operation has ended after `duration`. A caller that does not use
+    /// [`Latency::stalled_for`] need not call [`Latency::begin`].
     pub fn end(&self, duration: Duration, now: Duration) {
         let state = &mut *self.0.lock();
         state.samples[state.oldest] = duration;
@@ -64,7 +68,9 @@ impl Latency {
         }
     }
 
-    /// The mean latency of the last operations, without the slowest few. Samples that are still missing count as zero, so the mean is too low at first. `None` if there was no operation in the last `SAMPLE_TTL`.
+    /// The mean latency of the last operations, without the slowest few. Samples that are still
+    /// missing count as zero, so the mean is too low at first. `None` if there was no operation in
+    /// the last `SAMPLE_TTL`.
     #[must_use]
     pub fn average(&self, now: Duration) -> Option<Duration> {
         let LatencyState {
@@ -88,7 +94,8 @@ impl DiskLatency {
             .max(self.probes.stalled_for(now))
     }
 
-    /// How long a sync takes. Uses the probes if there are recent ones, because the other syncs depend on the load.
+    /// How long a sync takes. Uses the probes if there are recent ones, because the other syncs
+    /// depend on the load.
     #[must_use]
     pub fn average(&self, now: Duration) -> Duration {
         self.probes

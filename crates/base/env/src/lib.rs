@@ -28,8 +28,8 @@ pub use clock::Clock;
 pub use disk::{Disk, File};
 /// Makes an `async fn` return a boxed future, so that only its own crate compiles its body.
 ///
-/// Without it, every crate that awaits the function compiles it again, with all that it awaits. So it belongs on large
-/// functions that other crates call. It costs one allocation for each call.
+/// Without it, every crate that awaits the function compiles it again, with all that it awaits. So
+/// it belongs on large functions that other crates call. It costs one allocation for each call.
 pub use env_macros::boxed;
 pub use event::Event;
 pub use machine::Env;

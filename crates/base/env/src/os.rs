@@ -1,8 +1,8 @@
 //! The calls that only Linux has, and a portable form of each for other systems, such as macOS.
 //!
-//! Both forms keep what was synced. The portable one is slower: it copies what Linux sends from the page cache, cannot
-//! tell whether a read will wait for the disk, and syncs a directory file by file. The Cargo feature `portable`
-//! selects it on Linux too, for tests.
+//! Both forms keep what was synced. The portable one is slower: it copies what Linux sends from the
+//! page cache, cannot tell whether a read will wait for the disk, and syncs a directory file by
+//! file. The Cargo feature `portable` selects it on Linux too, for tests.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;

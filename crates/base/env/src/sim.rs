@@ -44,7 +44,8 @@ impl Sim {
         }
     }
 
-    /// Returns the environment of a new simulated process, which lives until the next simulated crash of the disk.
+    /// Returns the environment of a new simulated process, which lives until the next simulated
+    /// crash of the disk.
     #[must_use]
     pub fn env(&self) -> Env {
         Env {

@@ -54,7 +54,9 @@ impl Supervisor {
         Thread::spawn(name, Box::new(work))
     }
 
-    /// Asserts an invariant of durable state. If `condition` is false, stops the node and panics with the text from `message`. So the node stops even if the caller is the unsupervised task of a connection.
+    /// Asserts an invariant of durable state. If `condition` is false, stops the node and panics
+    /// with the text from `message`. So the node stops even if the caller is the unsupervised task
+    /// of a connection.
     #[inline]
     #[track_caller]
     pub fn assert(&self, condition: bool, message: impl FnOnce() -> String) {
@@ -65,7 +67,8 @@ impl Supervisor {
         }
     }
 
-    /// Wraps blocking work so that a panic in it is caught and recorded as a failure, which stops the node. `description` names the work in the message.
+    /// Wraps blocking work so that a panic in it is caught and recorded as a failure, which stops
+    /// the node. `description` names the work in the message.
     pub(crate) fn supervise_work<W: FnOnce()>(
         &self,
         description: String,
@@ -79,7 +82,8 @@ impl Supervisor {
         }
     }
 
-    /// Wraps a task so that a panic in it is recorded as a failure, which stops the node. The panic then goes on unwinding. `origin` is where the task was started, for the message.
+    /// Wraps a task so that a panic in it is recorded as a failure, which stops the node. The panic
+    /// then goes on unwinding. `origin` is where the task was started, for the message.
     #[must_use]
     pub fn supervise<T: 'static>(
         &self,

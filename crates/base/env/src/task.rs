@@ -1,6 +1,8 @@
 //! Starts tasks, and work that blocks its thread.
 //!
-//! tokio's code for a task is compiled once for each type of future and of result. So these functions box what they hand to tokio, and `clippy.toml` forbids its `JoinSet` and `spawn_blocking`. Only [`spawn`] keeps the type of its result.
+//! tokio's code for a task is compiled once for each type of future and of result. So these
+//! functions box what they hand to tokio, and `clippy.toml` forbids its `JoinSet` and
+//! `spawn_blocking`. Only [`spawn`] keeps the type of its result.
 
 #![expect(
     clippy::disallowed_methods,
@@ -27,7 +29,8 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
     tokio::spawn(Box::pin(task) as Task<T>)
 }
 
-/// Runs `work` on a thread that may block. The work starts at once, and goes on if the future is dropped.
+/// Runs `work` on a thread that may block. The work starts at once, and goes on if the future is
+/// dropped.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
     Blocking {
         work: start_blocking(Box::new(|| Box::new(work()))),
@@ -43,7 +46,8 @@ impl Supervisor {
     }
 }
 
-/// The result of [`blocking`]. It is an error if the work panics, or if the runtime ends before the work begins.
+/// The result of [`blocking`]. It is an error if the work panics, or if the runtime ends before the
+/// work begins.
 #[derive(Debug)]
 pub struct Blocking<T> {
     work: JoinHandle<AnyResult>,
@@ -60,7 +64,8 @@ impl<T: 'static> Future for Blocking<T> {
     }
 }
 
-/// Runs blocking work on tokio's blocking pool or, in a simulation, on a thread of the deterministic scheduler.
+/// Runs blocking work on tokio's blocking pool or, in a simulation, on a thread of the
+/// deterministic scheduler.
 // Inlining would compile tokio's code in each crate again.
 #[inline(never)]
 fn start_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
@@ -78,7 +83,8 @@ fn start_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<Any
     })
 }
 
-/// Tasks that are aborted when the set is dropped. The methods behave like those of [`tokio::task::JoinSet`].
+/// Tasks that are aborted when the set is dropped. The methods behave like those of
+/// [`tokio::task::JoinSet`].
 #[derive(Debug)]
 pub struct JoinSet<T> {
     tasks: tokio::task::JoinSet<AnyResult>,
@@ -139,7 +145,8 @@ impl<T: Send + 'static> JoinSet<T> {
         self.tasks.is_empty()
     }
 
-    /// Waits for the next task that ends. `None` if the set is empty. Cancelling it loses no result.
+    /// Waits for the next task that ends. `None` if the set is empty. Cancelling it loses no
+    /// result.
     pub async fn join_next(&mut self) -> Option<Result<T, JoinError>> {
         Some(self.tasks.join_next().await?.map(downcast_result))
     }
@@ -149,7 +156,8 @@ impl<T: Send + 'static> JoinSet<T> {
         Some(self.tasks.try_join_next()?.map(downcast_result))
     }
 
-    /// Waits for all tasks, and returns the results in the order of their ends. It passes on a task's panic.
+    /// Waits for all tasks, and returns the results in the order of their ends. It passes on a
+    /// task's panic.
     pub async fn join_all(self) -> Vec<T> {
         self.tasks
             .join_all()

@@ -1,4 +1,5 @@
-//! Threads, and the ways in which they wait. A simulation can schedule a thread that waits only through this module.
+//! Threads, and the ways in which they wait. A simulation can schedule a thread that waits only
+//! through this module.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -28,12 +29,14 @@ impl Thread {
         }))
     }
 
-    /// Waits until the thread has ended. Returns at once if the thread calls this on its own handle. In a simulation, it also returns at once if the caller is an async task.
+    /// Waits until the thread has ended. Returns at once if the thread calls this on its own
+    /// handle. In a simulation, it also returns at once if the caller is an async task.
     pub fn join(self) {
         match self.0 {
             Handle::System(thread) if thread.thread().id() == std::thread::current().id() => {}
             Handle::System(thread) => _ = thread.join(),
-            // In a simulation, only a thread of the deterministic scheduler can wait here. An async task would deadlock, because the other thread runs only after the task has yielded.
+            // In a simulation, only a thread of the deterministic scheduler can wait here. An async
+            // task would deadlock, because the other thread runs only after the task has yielded.
             Handle::Scheduled(task) => {
                 if let Some(scheduler) =
                     scheduler::installed().filter(|scheduler| scheduler.owns_this_thread())
@@ -68,7 +71,8 @@ impl Condvar {
         self.system.notify_all();
     }
 
-    /// Releases the lock until the next notification. In a simulation, the thread waits through the deterministic scheduler.
+    /// Releases the lock until the next notification. In a simulation, the thread waits through the
+    /// deterministic scheduler.
     pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         match scheduler::installed() {
             Some(scheduler) => {
@@ -78,7 +82,8 @@ impl Condvar {
         }
     }
 
-    /// Releases the lock until the next notification, but not for longer than `duration`. In a simulation, the thread waits through the deterministic scheduler.
+    /// Releases the lock until the next notification, but not for longer than `duration`. In a
+    /// simulation, the thread waits through the deterministic scheduler.
     pub fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, duration: Duration) {
         match scheduler::installed() {
             Some(scheduler) => MutexGuard::unlocked(guard, || {
@@ -144,7 +149,8 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Waits for the next item. [`Duration::MAX`] sets no limit. In a simulation, the thread waits through the deterministic scheduler instead of blocking.
+    /// Waits for the next item. [`Duration::MAX`] sets no limit. In a simulation, the thread waits
+    /// through the deterministic scheduler instead of blocking.
     pub fn recv_timeout(&self, duration: Duration) -> Result<T, mpsc::RecvTimeoutError> {
         let Some(scheduler) = scheduler::installed() else {
             return self.queue.recv_timeout(duration);

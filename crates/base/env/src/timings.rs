@@ -1,7 +1,7 @@
 //! Counts events and records how long they take, for metrics. No decision depends on these values.
 //!
-//! Reading the clock costs more than counting. So while events follow each other closely, only some are timed,
-//! and each of those stands for the untimed ones before it. The count is always exact.
+//! Reading the clock costs more than counting. So while events follow each other closely, only some
+//! are timed, and each of those stands for the untimed ones before it. The count is always exact.
 #![expect(
     clippy::disallowed_methods,
     reason = "env may call the operating system"
@@ -30,10 +30,12 @@ pub const BUCKET_BOUNDS_US: [u64; 14] = [
     u64::MAX,
 ];
 
-/// If timed events follow each other more closely than this, the stride (the number of events per timed one) grows.
+/// If timed events follow each other more closely than this, the stride (the number of events per
+/// timed one) grows.
 const SAMPLE_INTERVAL_US: u64 = 20_000;
 
-/// The longest stride. It is a prime, so that the timed events do not fall in step with a client's pipeline.
+/// The longest stride. It is a prime, so that the timed events do not fall in step with a client's
+/// pipeline.
 const STRIDE_MAX: u64 = 61;
 
 /// The file syncs of this process.
@@ -93,15 +95,19 @@ impl Timings {
         (sequence >= self.next_timed.load(Relaxed)).then(|| self.start_sample(sequence))
     }
 
-    /// Starts timing one sampled event for a latency histogram. `sequence` is its position among all events. The sample is weighted by the number of events since the previous sample.
+    /// Starts timing one sampled event for a latency histogram. `sequence` is its position among
+    /// all events. The sample is weighted by the number of events since the previous sample.
     ///
-    /// Also chooses the next event to sample, so that the clock is read about once per `SAMPLE_INTERVAL_US` under load.
+    /// Also chooses the next event to sample, so that the clock is read about once per
+    /// `SAMPLE_INTERVAL_US` under load.
     #[cold]
     fn start_sample(&self, sequence: u64) -> Stopwatch<'_> {
         let began_us = now_us();
         let weight = sequence.saturating_sub(self.last_timed.fetch_max(sequence, Relaxed));
         let gap_us = began_us.saturating_sub(self.last_timed_us.swap(began_us, Relaxed));
-        // The stride is the number of events per sample. It aims at one sample per interval, at the event rate since the last sample. It grows by at most one each time, so that a short burst does not thin out the samples.
+        // The stride is the number of events per sample. It aims at one sample per interval, at the
+        // event rate since the last sample. It grows by at most one each time, so that a short
+        // burst does not thin out the samples.
         let stride = (weight * SAMPLE_INTERVAL_US / gap_us.max(1))
             .min(weight + 1)
             .clamp(1, STRIDE_MAX);

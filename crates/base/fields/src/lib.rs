@@ -1,9 +1,10 @@
 //! Typed fields: the tables and the message properties of AMQP 0-9-1, as views over bytes.
 //!
-//! Exchanges, queues and dead letters are defined in these terms, whichever protocol a client speaks. The type letters are
-//! RabbitMQ's, not the standard's.
+//! Exchanges, queues and dead letters are defined in these terms, whichever protocol a client
+//! speaks. The type letters are RabbitMQ's, not the standard's.
 //!
-//! Invariant: nothing is allocated by a declared length, and a [`Table`] was checked to its full depth.
+//! Invariant: nothing is allocated by a declared length, and a [`Table`] was checked to its full
+//! depth.
 
 mod properties;
 mod reader;

@@ -37,7 +37,8 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Parses the properties of an AMQP 0-9-1 message: 16 flags, from the highest bit down, and then each property whose flag is set. They must take up all of `bytes`.
+    /// Parses the properties of an AMQP 0-9-1 message: 16 flags, from the highest bit down, and
+    /// then each property whose flag is set. They must take up all of `bytes`.
     pub fn parse(bytes: &'a [u8]) -> Result<Properties<'a>, Malformed> {
         let reader = &mut Reader(bytes);
         let flags = reader.u16()?;
@@ -66,7 +67,8 @@ impl<'a> Properties<'a> {
         Ok(properties)
     }
 
-    /// Encodes the properties of an AMQP 0-9-1 message: 16 flags that say which are present, and then their values.
+    /// Encodes the properties of an AMQP 0-9-1 message: 16 flags that say which are present, and
+    /// then their values.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         enum Field<'a> {

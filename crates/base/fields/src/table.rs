@@ -89,7 +89,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Converts an AMQP field value to bytes, for a protocol whose headers have no types. Numbers and booleans become text. Returns `None` for an array, a table or void.
+    /// Converts an AMQP field value to bytes, for a protocol whose headers have no types. Numbers
+    /// and booleans become text. Returns `None` for an array, a table or void.
     #[must_use]
     pub fn to_untyped_bytes(self) -> Option<Cow<'a, [u8]>> {
         let text = match self {
@@ -131,7 +132,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads an AMQP 0-9-1 field value: a one-byte type tag, as RabbitMQ defines them, and the value. Does not check the content of arrays and tables.
+    /// Reads an AMQP 0-9-1 field value: a one-byte type tag, as RabbitMQ defines them, and the
+    /// value. Does not check the content of arrays and tables.
     fn read(reader: &mut Reader<'a>) -> Result<Value<'a>, Malformed> {
         let tag = reader.u8()?;
         let integer = |number: i64| Value::Integer(number, tag);
@@ -157,7 +159,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Checks that the content of an AMQP field array or table is well-formed, and nested at most `depth` deep. Other values always pass.
+    /// Checks that the content of an AMQP field array or table is well-formed, and nested at most
+    /// `depth` deep. Other values always pass.
     fn validate(self, depth: usize) -> Result<(), Malformed> {
         let (mut reader, has_names) = match self {
             Value::Array(Array(bytes)) => (Reader(bytes), false),
@@ -255,7 +258,9 @@ impl<'a> Table<'a> {
             .map(|(_, value)| value)
     }
 
-    /// Encodes this AMQP field table in a canonical form, so that tables which mean the same have equal bytes. Entries are sorted by name, only the first of each name stays, and integers get 64 bits.
+    /// Encodes this AMQP field table in a canonical form, so that tables which mean the same have
+    /// equal bytes. Entries are sorted by name, only the first of each name stays, and integers get
+    /// 64 bits.
     #[must_use]
     pub fn normalized(self) -> Vec<u8> {
         let mut entries: Vec<_> = self.collect();

@@ -16,8 +16,8 @@ pub fn compact(json: &str) -> String {
     compact
 }
 
-/// Replaces JSON escapes such as `\u00e9`, `\/`, `\"` and `\\` with their characters, which gives the text that a person would search
-/// for. `None` if there is no backslash.
+/// Replaces JSON escapes such as `\u00e9`, `\/`, `\"` and `\\` with their characters, which gives
+/// the text that a person would search for. `None` if there is no backslash.
 #[must_use]
 pub fn unescape(mut rest: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(b'\\', rest)?;
@@ -35,7 +35,8 @@ pub fn unescape(mut rest: &[u8]) -> Option<Vec<u8>> {
     Some(output)
 }
 
-/// Decodes the JSON escape at the start of `escape`. Returns its character and its length in bytes, or `None` unless it is `\/`, `\"`, `\\` or a valid `\u` escape.
+/// Decodes the JSON escape at the start of `escape`. Returns its character and its length in bytes,
+/// or `None` unless it is `\/`, `\"`, `\\` or a valid `\u` escape.
 fn decode_escape(escape: &[u8]) -> Option<(char, usize)> {
     if let [_, literal @ (b'/' | b'"' | b'\\'), ..] = escape {
         return Some((char::from(*literal), 2));

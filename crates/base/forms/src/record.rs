@@ -1,8 +1,8 @@
-//! Reads the JSON form of a record: what `topic consume -o json`, the API and the console's export write, and what
-//! people type.
+//! Reads the JSON form of a record: what `topic consume -o json`, the API and the console's export
+//! write, and what people type.
 //!
-//! A string stands for its text, and other JSON for itself as it was typed. Other bytes are in a field that ends in
-//! `_base64` or `_hex`. Fields that only describe a stored record are ignored.
+//! A string stands for its text, and other JSON for itself as it was typed. Other bytes are in a
+//! field that ends in `_base64` or `_hex`. Fields that only describe a stored record are ignored.
 
 mod bytes;
 mod headers;
@@ -66,7 +66,8 @@ impl<'de> Visitor<'de> for RecordInput {
 }
 
 impl RecordInput {
-    /// Applies one field of a record's JSON form. Ignores fields that only describe a stored record, so that exported records can be produced again. Rejects unknown fields.
+    /// Applies one field of a record's JSON form. Ignores fields that only describe a stored
+    /// record, so that exported records can be produced again. Rejects unknown fields.
     fn set_field(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
         self.is_key_text |= name == "key" && json.get().starts_with('"');
         self.is_value_text |= name == "value" && json.get().starts_with('"');

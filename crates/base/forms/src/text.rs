@@ -15,7 +15,9 @@ pub fn escape_controls_multiline(text: &str) -> Cow<'_, str> {
     escape_controls_except(text, &['\n', '\t'])
 }
 
-/// Escapes control characters and those that change the direction of text, except those in `allowed`. This makes text from users safe in terminals and logs. Borrows the text if there is nothing to escape.
+/// Escapes control characters and those that change the direction of text, except those in
+/// `allowed`. This makes text from users safe in terminals and logs. Borrows the text if there is
+/// nothing to escape.
 fn escape_controls_except<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
     let needs_escape = |character: char| {
         let is_bidi_control =

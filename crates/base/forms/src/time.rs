@@ -1,6 +1,7 @@
 //! Times as numbers and dates. Every result counts milliseconds since 1970.
 //!
-//! The size of a number shows its unit: in the wrong one, it would be before 1973 or after the year 5000.
+//! The size of a number shows its unit: in the wrong one, it would be before 1973 or after the
+//! year 5000.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -13,7 +14,8 @@ const MILLISECONDS_FROM: i64 = 100_000_000_000;
 /// Numbers from here on count a smaller unit than milliseconds.
 const MICROSECONDS_FROM: i64 = 100_000_000_000_000;
 
-/// Converts a Unix time in seconds or milliseconds to milliseconds. Its size shows the unit. Returns `None` if neither unit gives a year from 1973 to 5138.
+/// Converts a Unix time in seconds or milliseconds to milliseconds. Its size shows the unit.
+/// Returns `None` if neither unit gives a year from 1973 to 5138.
 #[must_use]
 pub fn from_seconds_or_ms(number: i64) -> Option<i64> {
     match number {
@@ -23,7 +25,8 @@ pub fn from_seconds_or_ms(number: i64) -> Option<i64> {
     }
 }
 
-/// Validates a timestamp in milliseconds since 1970. Fails if it is negative, or if its size suggests seconds or a smaller unit than milliseconds.
+/// Validates a timestamp in milliseconds since 1970. Fails if it is negative, or if its size
+/// suggests seconds or a smaller unit than milliseconds.
 pub fn check_plausible_ms(ms: i64) -> Result<i64, String> {
     match ms {
         SECONDS_FROM..MILLISECONDS_FROM => Err(format!(
@@ -39,7 +42,8 @@ pub fn check_plausible_ms(ms: i64) -> Result<i64, String> {
     }
 }
 
-/// Parses a date such as `2026-01-31` or `2026-01-31T12:00:00+01:00` into milliseconds since 1970. Without an offset it is in UTC.
+/// Parses a date such as `2026-01-31` or `2026-01-31T12:00:00+01:00` into milliseconds since 1970.
+/// Without an offset it is in UTC.
 #[must_use]
 pub fn parse_date(text: &str) -> Option<i64> {
     let text = text.trim();
@@ -59,7 +63,8 @@ pub fn parse_date(text: &str) -> Option<i64> {
     time.map(Timestamp::as_millisecond)
 }
 
-/// Parses a time to search for, given as milliseconds since 1970 or as a date. A date before 1970 becomes 0.
+/// Parses a time to search for, given as milliseconds since 1970 or as a date. A date before 1970
+/// becomes 0.
 pub fn parse_query_time(text: &str) -> Result<i64, String> {
     if let Ok(ms) = text.trim().parse() {
         return check_plausible_ms(ms);
@@ -74,7 +79,8 @@ pub fn parse_query_time(text: &str) -> Result<i64, String> {
         .ok_or_else(|| invalid_timestamp_message(text))
 }
 
-/// Parses the date of a record. It must name its zone, because a wrong guess would be stored for good.
+/// Parses the date of a record. It must name its zone, because a wrong guess would be stored for
+/// good.
 pub fn parse_record_date(text: &str) -> Result<i64, String> {
     match text.trim().parse::<Timestamp>() {
         Ok(time) => Ok(time.as_millisecond()),

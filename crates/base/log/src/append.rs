@@ -35,7 +35,8 @@ pub struct AppendInfo {
     pub is_duplicate: bool,
     /// Whether this append added a producer to the leader's producer state.
     pub has_new_producer: bool,
-    /// The log end after the append. The records are durable once the log's durable end is above `last_offset`.
+    /// The log end after the append. The records are durable once the log's durable end is above
+    /// `last_offset`.
     pub log_end: Offset,
     /// The number of records written.
     pub record_count: u64,
@@ -71,7 +72,8 @@ impl Log {
         self.append_from_client(batches, leader_epoch, origin, AppendOptions::default())
     }
 
-    /// Like [`Log::append_as_leader`], and removes the stamps (record headers that the broker vouches for) that are not true of the client in `options`.
+    /// Like [`Log::append_as_leader`], and removes the stamps (record headers that the broker
+    /// vouches for) that are not true of the client in `options`.
     pub fn append_from_client(
         &self,
         batches: &[u8],
@@ -82,9 +84,12 @@ impl Log {
         self.validate_and_append(batches, leader_epoch, origin, options, 0)
     }
 
-    /// Appends as the leader: validates the batches, checks producer epochs and sequence numbers, assigns offsets, writes, and updates the producer and transaction state. A duplicate is not written, and gets the offsets of the original.
+    /// Appends as the leader: validates the batches, checks producer epochs and sequence numbers,
+    /// assigns offsets, writes, and updates the producer and transaction state. A duplicate is not
+    /// written, and gets the offsets of the original.
     ///
-    /// `transaction_version` is the version of the transaction protocol. It only matters if the batch is a transaction marker.
+    /// `transaction_version` is the version of the transaction protocol. It only matters if the
+    /// batch is a transaction marker.
     pub(crate) fn validate_and_append(
         &self,
         batches: &[u8],
@@ -187,7 +192,8 @@ impl Log {
                 self.transactions.apply(&writer.active_segment, change);
             }
         }
-        // Raised last: a reader that sees the new log end must also find the epochs and transactions below it.
+        // Raised last: a reader that sees the new log end must also find the epochs and
+        // transactions below it.
         self.log_end.store(next_offset.0, Ordering::Release);
 
         Ok(AppendInfo {
@@ -204,7 +210,9 @@ impl Log {
         })
     }
 
-    /// Counts `len` bytes against the free space of the disk. Fails if there is too little: clients may not use the disk's reserve, coordinators may use a part of it, and internal writes are never rejected.
+    /// Counts `len` bytes against the free space of the disk. Fails if there is too little: clients
+    /// may not use the disk's reserve, coordinators may use a part of it, and internal writes are
+    /// never rejected.
     fn reserve_disk_space(&self, len: usize, origin: AppendOrigin) -> Result<(), AppendError> {
         let Some(free_space) = &self.free_space else {
             return Ok(());
@@ -246,7 +254,9 @@ impl Log {
         }
     }
 
-    /// Writes batches to the end of the active segment, makes them visible to readers, and copies them into the write-ahead journal if they are eligible. Returns whether they are in the journal. If not, only a sync of the segment makes them durable.
+    /// Writes batches to the end of the active segment, makes them visible to readers, and copies
+    /// them into the write-ahead journal if they are eligible. Returns whether they are in the
+    /// journal. If not, only a sync of the segment makes them durable.
     pub(crate) fn write_block(
         &self,
         writer: &mut LogWriter,
@@ -308,7 +318,9 @@ impl Log {
         Ok(is_journaled)
     }
 
-    /// Reports a write of a `relaxed` topic, which is acknowledged without a sync, to the throttle for background work on this disk. Reports only when the write crosses a mebibyte boundary, so that most appends touch nothing that other logs share.
+    /// Reports a write of a `relaxed` topic, which is acknowledged without a sync, to the throttle
+    /// for background work on this disk. Reports only when the write crosses a mebibyte boundary,
+    /// so that most appends touch nothing that other logs share.
     fn record_relaxed_write(&self, position: u32, size: u32) {
         let mebibytes = (position.saturating_add(size) >> 20) - (position >> 20);
         if mebibytes > 0
@@ -321,7 +333,8 @@ impl Log {
         }
     }
 
-    /// Writes the batches at `position` of the active segment's file, in as few calls as the kernel allows. After a failure, removes the partial write or fences the log directory.
+    /// Writes the batches at `position` of the active segment's file, in as few calls as the kernel
+    /// allows. After a failure, removes the partial write or fences the log directory.
     fn write_to_segment(
         &self,
         writer: &mut LogWriter,
@@ -342,7 +355,9 @@ impl Log {
         Ok(())
     }
 
-    /// Handles a failed write at `position` of the active segment, and returns the error to report. If the disk is full, truncates whatever was written, which leaves the log as it was. Any other I/O error fences the log directory, which then takes no more writes.
+    /// Handles a failed write at `position` of the active segment, and returns the error to report.
+    /// If the disk is full, truncates whatever was written, which leaves the log as it was. Any
+    /// other I/O error fences the log directory, which then takes no more writes.
     fn undo_failed_write(
         &self,
         writer: &mut LogWriter,
@@ -366,7 +381,10 @@ impl Log {
             .unwrap_or(error)
     }
 
-    /// The write-ahead journal, or `None` if the next append has to bypass it. It has to in three cases: nobody waits for the records of a relaxed topic; records after one that is not in the journal have to be synced together with it; and a log that receives a lot has its segment synced instead.
+    /// The write-ahead journal, or `None` if the next append has to bypass it. It has to in three
+    /// cases: nobody waits for the records of a relaxed topic; records after one that is not in the
+    /// journal have to be synced together with it; and a log that receives a lot has its segment
+    /// synced instead.
     fn journal_for_append(&self, writer: &LogWriter, config: &LogConfig) -> Option<&JournalHandle> {
         let may_use_journal = config.durability == Durability::Fsync
             && config.uses_journal
@@ -379,7 +397,8 @@ impl Log {
         }
     }
 
-    /// Whether the active segment has to be rolled before `block` is appended, because of its size, its relative offsets, its index size or its age. An empty segment accepts any block.
+    /// Whether the active segment has to be rolled before `block` is appended, because of its size,
+    /// its relative offsets, its index size or its age. An empty segment accepts any block.
     fn should_roll(&self, writer: &LogWriter, config: &LogConfig, block: &AppendBlock<'_>) -> bool {
         let segment_end = writer.active_segment.end();
         let Some(last_batch) = block.batches.last() else {
@@ -401,7 +420,9 @@ impl Log {
             || self.exceeds_segment_ms(writer, config, max_timestamp)
     }
 
-    /// Whether the active segment is older than `segment.ms`. Measures from its first record to `new_timestamp`, that of the records about to be appended. If one of the two is missing, measures the wall-clock time since the segment was opened.
+    /// Whether the active segment is older than `segment.ms`. Measures from its first record to
+    /// `new_timestamp`, that of the records about to be appended. If one of the two is missing,
+    /// measures the wall-clock time since the segment was opened.
     pub(crate) fn exceeds_segment_ms(
         &self,
         writer: &LogWriter,
@@ -419,7 +440,8 @@ impl Log {
         u64::try_from(age_ms).is_ok_and(|age_ms| age_ms > config.segment_ms)
     }
 
-    /// Seals the active segment and starts a new one at `base_offset`. Leaves it to the next sync to write the sealed segment's index files and the producer snapshot.
+    /// Seals the active segment and starts a new one at `base_offset`. Leaves it to the next sync
+    /// to write the sealed segment's index files and the producer snapshot.
     pub(crate) fn roll(&self, writer: &mut LogWriter, base_offset: Offset) -> Result<(), LogError> {
         let path = self.dir.join(names::segment_file(base_offset, names::LOG));
         // If this fails, nothing has changed yet.
@@ -457,7 +479,8 @@ impl Log {
                 .try_keep_open(sealed_file, &*self.env.disk)
             {
                 Some(unsynced_file) => unsynced.files.push(unsynced_file),
-                // Too many files are open. The next sync covers the closed file by syncing the whole file system.
+                // Too many files are open. The next sync covers the closed file by syncing the
+                // whole file system.
                 None => unsynced.has_closed_files = true,
             }
         }
@@ -487,8 +510,9 @@ impl Log {
         Ok(())
     }
 
-    /// Preallocates disk blocks for a write of `size` bytes at `position`, and up to `preallocate_bytes` beyond it. Does nothing until
-    /// the segment has reached that size, so that small partitions stay small.
+    /// Preallocates disk blocks for a write of `size` bytes at `position`, and up to
+    /// `preallocate_bytes` beyond it. Does nothing until the segment has reached that size, so that
+    /// small partitions stay small.
     fn preallocate(
         &self,
         writer: &mut LogWriter,
@@ -530,7 +554,9 @@ pub(crate) fn segment_bytes_max(config: &LogConfig) -> u32 {
     config.segment_bytes.min(i32::MAX.unsigned_abs())
 }
 
-/// The total size of the batches as they are written. Fails if they do not fit into one segment. Delayed records (scheduled for later delivery) are exempt, because the broker has accepted them before.
+/// The total size of the batches as they are written. Fails if they do not fit into one segment.
+/// Delayed records (scheduled for later delivery) are exempt, because the broker has accepted them
+/// before.
 fn checked_block_size(
     prepared: &PreparedBatches<'_>,
     origin: AppendOrigin,
@@ -549,7 +575,8 @@ fn reported_append_time(config: &LogConfig, now: Timestamp) -> Option<Timestamp>
     (config.timestamp_type == TimestampType::LogAppendTime).then_some(now)
 }
 
-/// The transaction marker in `bytes`, if the first batch is a control batch. A marker is always appended on its own.
+/// The transaction marker in `bytes`, if the first batch is a control batch. A marker is always
+/// appended on its own.
 fn transaction_marker_in(bytes: &[u8], prepared: &PreparedBatches<'_>) -> Option<EndTxnMarker> {
     prepared
         .first()

@@ -6,12 +6,15 @@
 //! log is opened as it is. Otherwise it is recovered from its recovery point on.
 //!
 //! The catalogue also has the number of the first journal entry that is still needed. Everything in
-//! earlier entries is covered by the catalogue. A second number can follow: that of the first entry whose checkpoint offsets (log start, recovery point and durable end) are not covered yet. Entries between the two are needed for their records, but their checkpoint offsets are outdated.
+//! earlier entries is covered by the catalogue. A second number can follow: that of the first entry
+//! whose checkpoint offsets (log start, recovery point and durable end) are not covered yet.
+//! Entries between the two are needed for their records, but their checkpoint offsets are outdated.
 //!
 //! Checkpoints replace the file as a whole, so a crash leaves either the old or the new version.
 //! Changes in between that must not be lost (a higher log start, a truncation) go into the journal
 //! first. A damaged file is an error: if it were taken for an empty one, recovery would truncate
-//! acknowledged records. A missing one is rebuilt from the partitions. There is no I/O in this module.
+//! acknowledged records. A missing one is rebuilt from the partitions. There is no I/O in this
+//! module.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,8 +28,8 @@ use crate::names;
 /// Identifies a partition by topic id and partition index.
 pub(crate) type TopicIdPartition = (Uuid, i32);
 
-/// "WC" and the version of the format. Version 2 adds [`Catalogue::offsets_replay_start`] and is written only
-/// if that differs from `journal_start`.
+/// "WC" and the version of the format. Version 2 adds [`Catalogue::offsets_replay_start`] and is
+/// written only if that differs from `journal_start`.
 const MAGIC_V1: u32 = 0x5743_0001;
 const MAGIC_V2: u32 = 0x5743_0002;
 
@@ -44,7 +47,8 @@ const FLAG_OPEN_TRANSACTION: u8 = 8;
 /// Flag: the log has quarantined ranges.
 const FLAG_DAMAGED: u8 = 16;
 
-/// The offsets that recovery needs of a log: where it starts, and how far it is durable. `recovery_point <= durable_end`. The pages under docs/format call them *marks*.
+/// The offsets that recovery needs of a log: where it starts, and how far it is durable.
+/// `recovery_point <= durable_end`. The pages under docs/format call them *marks*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckpointOffsets {
     /// The first offset in the log.
@@ -89,9 +93,11 @@ pub(crate) struct CatalogueEntry {
     /// `None` while the log is in use, and after a crash.
     pub clean_close: Option<CleanClose>,
     /// The checksum of the index files that were last written and synced while their segment was
-    /// active ([`crate::index::catalogue_checksum_of`]). Index files with another checksum may be torn.
+    /// active ([`crate::index::catalogue_checksum_of`]). Index files with another checksum may be
+    /// torn.
     pub index_checksum: Option<u32>,
-    /// The start offset of each leader epoch before `epochs_valid_end`. `None` if an older version wrote the catalogue and Kafka's file has the epochs.
+    /// The start offset of each leader epoch before `epochs_valid_end`. `None` if an older version
+    /// wrote the catalogue and Kafka's file has the epochs.
     pub epochs: Option<StoredEpochs>,
     /// The recovery point when `epochs` was written. The journal may have raised the recovery point
     /// since. Epochs that began in between are not in the list.
@@ -101,7 +107,8 @@ pub(crate) struct CatalogueEntry {
 }
 
 impl CatalogueEntry {
-    /// Copies the leader epochs from `old_entry`, the entry of this log before a truncation. Leaves out the epochs that start at or after the new end. An empty log gets none.
+    /// Copies the leader epochs from `old_entry`, the entry of this log before a truncation. Leaves
+    /// out the epochs that start at or after the new end. An empty log gets none.
     pub fn inherit_epochs(&mut self, old_entry: &CatalogueEntry) {
         let CheckpointOffsets {
             log_start,
@@ -128,7 +135,8 @@ pub(crate) struct TopicEntry {
 pub(crate) struct Catalogue {
     /// The first journal entry that is still needed.
     pub journal_start: u64,
-    /// The first journal entry whose checkpoint offsets are not covered by the catalogue. Never before `journal_start`.
+    /// The first journal entry whose checkpoint offsets are not covered by the catalogue. Never
+    /// before `journal_start`.
     pub offsets_replay_start: u64,
     pub topics: BTreeMap<Uuid, TopicEntry>,
 }
@@ -179,7 +187,9 @@ impl Catalogue {
         })
     }
 
-    /// Encodes the catalogue file, which has the state of every partition in the log directory. Uses format version 2 only if replay has to skip the checkpoint offsets in some journal entries whose records it still needs.
+    /// Encodes the catalogue file, which has the state of every partition in the log directory.
+    /// Uses format version 2 only if replay has to skip the checkpoint offsets in some journal
+    /// entries whose records it still needs.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let is_v2 = self.offsets_replay_start > self.journal_start;
@@ -222,7 +232,8 @@ impl Catalogue {
         bytes
     }
 
-    /// Decodes the catalogue file, which has the state of every partition in the log directory. The error says what is wrong with it.
+    /// Decodes the catalogue file, which has the state of every partition in the log directory. The
+    /// error says what is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<Catalogue, &'static str> {
         let mut cursor = Cursor(bytes);
         let checksummed_bytes = bytes.get(CRC_COVERAGE_START..).unwrap_or_default();
@@ -247,7 +258,8 @@ impl Catalogue {
     }
 }
 
-/// Appends a partition's catalogue entry to `bytes`: flags, checkpoint offsets, and the optional parts that the flags announce.
+/// Appends a partition's catalogue entry to `bytes`: flags, checkpoint offsets, and the optional
+/// parts that the flags announce.
 fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
     let CheckpointOffsets {
         log_start,
@@ -281,7 +293,8 @@ fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
     };
     bytes.push(clean_close_flag | index_flag | epochs_flag | damaged_flag | transaction_flag);
 
-    // Recovery trusts the list of epochs up to the stored recovery point, so that must not be beyond what the list covers.
+    // Recovery trusts the list of epochs up to the stored recovery point, so that must not be
+    // beyond what the list covers.
     let recovery_point = recovery_point.min(entry.epochs_valid_end.max(log_start));
     for offset in [log_start, recovery_point, durable_end] {
         bytes.extend(offset.0.to_be_bytes());
@@ -336,7 +349,9 @@ enum FormatVersion {
     V2,
 }
 
-/// Decodes the part of the catalogue file after its checksum: the journal entries at which replay starts, and every topic with its partitions. Returns `None` if the bytes end early or are invalid.
+/// Decodes the part of the catalogue file after its checksum: the journal entries at which replay
+/// starts, and every topic with its partitions. Returns `None` if the bytes end early or are
+/// invalid.
 fn decode_body(
     cursor: &mut Cursor<'_>,
     catalogue: &mut Catalogue,
@@ -366,7 +381,8 @@ fn decode_body(
     Some(())
 }
 
-/// Decodes the stored state of one partition: flags, checkpoint offsets, and the optional parts that the flags announce. Returns `None` if the bytes end early or are invalid.
+/// Decodes the stored state of one partition: flags, checkpoint offsets, and the optional parts
+/// that the flags announce. Returns `None` if the bytes end early or are invalid.
 fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
     let [flags] = cursor.array()?;
     let log_start = cursor.i64().map(Offset)?;
@@ -410,7 +426,8 @@ fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
     })
 }
 
-/// Decodes a list of leader epochs with their start offsets. Returns `None` if the bytes end early, or if epochs or offsets do not increase.
+/// Decodes a list of leader epochs with their start offsets. Returns `None` if the bytes end early,
+/// or if epochs or offsets do not increase.
 fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
     let mut entries = Vec::new();
     for _ in 0..cursor.u32()? {

@@ -50,7 +50,8 @@ struct VerifiedPrefix {
 }
 
 impl Log {
-    /// Reads the batches from `first_batch` up to the file position `end_position` into memory, and verifies them. If one is damaged, returns those before it, and fails only if there are none.
+    /// Reads the batches from `first_batch` up to the file position `end_position` into memory, and
+    /// verifies them. If one is damaged, returns those before it, and fails only if there are none.
     pub(crate) fn load_verified(
         &self,
         view: SegmentView<'_>,
@@ -97,7 +98,9 @@ impl Log {
         })
     }
 
-    /// Checks the checksum, base offset and leader epoch of each batch in `bytes`, which were read at `start_position`. Advances `verified` past each good batch, and fails at the first damaged one. The caller has checked the base offset of the first batch.
+    /// Checks the checksum, base offset and leader epoch of each batch in `bytes`, which were read
+    /// at `start_position`. Advances `verified` past each good batch, and fails at the first
+    /// damaged one. The caller has checked the base offset of the first batch.
     fn verify_batches(
         &self,
         view: SegmentView<'_>,
@@ -118,7 +121,8 @@ impl Log {
             let batch_end = verified.len + batch.bytes.len();
             let header = &batch.header;
             if header.base_offset != expected_offset {
-                // Compaction leaves gaps, but the checksum does not cover the base offset. So the batch must at least fit between its neighbours.
+                // Compaction leaves gaps, but the checksum does not cover the base offset. So the
+                // batch must at least fit between its neighbours.
                 check_offset_order(position, expected_offset, header.base_offset)
                     .map_err(to_error)?;
                 match bytes
@@ -146,7 +150,9 @@ impl Log {
         Ok(())
     }
 
-    /// Fails if the batch's leader epoch, which the checksum does not cover, contradicts the leader epoch cache. Passes if a neighbouring batch contradicts the cache too. Then the cache is wrong, which recovery may have rebuilt from a damaged batch.
+    /// Fails if the batch's leader epoch, which the checksum does not cover, contradicts the leader
+    /// epoch cache. Passes if a neighbouring batch contradicts the cache too. Then the cache is
+    /// wrong, which recovery may have rebuilt from a damaged batch.
     fn check_leader_epoch(
         &self,
         view: SegmentView<'_>,
@@ -178,7 +184,8 @@ impl Log {
             .to_log_error(WalkError::Damaged { position, what }, header.base_offset))
     }
 
-    /// The header of the batch before the one at `position`, which has `header`. `None` if that batch is the first of its segment.
+    /// The header of the batch before the one at `position`, which has `header`. `None` if that
+    /// batch is the first of its segment.
     fn header_before(
         &self,
         view: SegmentView<'_>,
@@ -214,7 +221,9 @@ impl Log {
 }
 
 impl SegmentView<'_> {
-    /// Checks the base offset of `batch`, which a search for the offset `from` has found. The checksum does not cover that field, so a gap before the batch is either the work of compaction, or damage in a header on one side of the gap.
+    /// Checks the base offset of `batch`, which a search for the offset `from` has found. The
+    /// checksum does not cover that field, so a gap before the batch is either the work of
+    /// compaction, or damage in a header on one side of the gap.
     pub fn check_first_batch(self, batch: &LocatedBatch, from: Offset) -> Result<(), LogError> {
         let LocatedBatch {
             position,
@@ -229,7 +238,8 @@ impl SegmentView<'_> {
         let to_error = |error| self.segment.to_log_error(error, from);
         check_offset_order(*position, *previous_end, header.base_offset).map_err(to_error)?;
         if let Some(previous) = previous_position.filter(|_| header.base_offset > from) {
-            // The reader is about to skip offsets because of the previous batch's header, so that batch must pass its checksum.
+            // The reader is about to skip offsets because of the previous batch's header, so that
+            // batch must pass its checksum.
             let mut walk = self
                 .segment
                 .batches(self.file, previous, *position)
@@ -244,7 +254,8 @@ impl SegmentView<'_> {
         .map_err(to_error)
     }
 
-    /// Fails if the offsets of the batch with `header` reach into the next batch, or beyond the end of the segment.
+    /// Fails if the offsets of the batch with `header` reach into the next batch, or beyond the end
+    /// of the segment.
     fn check_no_overlap(
         self,
         position: u32,
@@ -257,7 +268,8 @@ impl SegmentView<'_> {
         check_offset_order(position, header.next_offset(), offset_limit)
     }
 
-    /// The header of the batch after the one at `position`, which has `header`. `None` if there is none, or if it is damaged: the read that gets there reports that.
+    /// The header of the batch after the one at `position`, which has `header`. `None` if there is
+    /// none, or if it is damaged: the read that gets there reports that.
     fn header_after(
         self,
         position: u32,

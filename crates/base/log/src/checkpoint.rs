@@ -18,7 +18,8 @@ const CHECKSUM_TOPIC: &str = "#crc32c";
 /// Identifies a partition by topic name and partition index.
 pub(crate) type TopicPartition = (String, i32);
 
-/// Formats Kafka's offset checkpoint file: the version 0, the number of entries, and a line `topic partition offset` for each.
+/// Formats Kafka's offset checkpoint file: the version 0, the number of entries, and a line
+/// `topic partition offset` for each.
 pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a TopicPartition, Offset)>) -> String {
     let mut lines = String::new();
     let mut count = 0_usize;
@@ -30,7 +31,8 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a TopicPartition, Offs
     format!("0\n{count}\n{lines}")
 }
 
-/// Like [`encode`], with one more line that holds the checksum of the file as it would be without that line.
+/// Like [`encode`], with one more line that holds the checksum of the file as it would be without
+/// that line.
 pub(crate) fn encode_with_checksum(entries: &BTreeMap<TopicPartition, Offset>) -> String {
     let key = (CHECKSUM_TOPIC.to_owned(), 0);
     let checksum = checksum(entries);
@@ -42,8 +44,8 @@ pub(crate) fn encode_with_checksum(entries: &BTreeMap<TopicPartition, Offset>) -
     )
 }
 
-/// Removes the checksum line from the decoded entries. Returns whether it matches the remaining entries, or `None` if there is no such
-/// line.
+/// Removes the checksum line from the decoded entries. Returns whether it matches the remaining
+/// entries, or `None` if there is no such line.
 pub(crate) fn take_checksum(entries: &mut BTreeMap<TopicPartition, Offset>) -> Option<bool> {
     Some(entries.remove(&(CHECKSUM_TOPIC.to_owned(), 0))? == checksum(entries))
 }
@@ -53,7 +55,9 @@ fn checksum(entries: &BTreeMap<TopicPartition, Offset>) -> Offset {
     Offset(crc32c(text.as_bytes()).into())
 }
 
-/// Parses Kafka's offset checkpoint file: the version 0, the number of entries, and a line `topic partition offset` for each. The error is the number of the first invalid line, counted from 1. A wrong count blames line 2.
+/// Parses Kafka's offset checkpoint file: the version 0, the number of entries, and a line
+/// `topic partition offset` for each. The error is the number of the first invalid line, counted
+/// from 1. A wrong count blames line 2.
 pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>, usize> {
     let text = std::str::from_utf8(bytes).map_err(|_| 1_usize)?;
     let mut lines = text.lines();

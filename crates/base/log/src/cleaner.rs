@@ -6,8 +6,9 @@
 //!
 //! On disk: `cleaner-offset-checkpoint`, Kafka's file, replaced as a whole after each run. If it is
 //! lost, or one of its offsets is too low, records are compacted once more than necessary, and
-//! nothing else happens. An offset that is too high would bring deleted keys back: a run would remove
-//! tombstones whose older records it has never seen. So the file counts only with a right checksum.
+//! nothing else happens. An offset that is too high would bring deleted keys back: a run would
+//! remove tombstones whose older records it has never seen. So the file counts only with a right
+//! checksum.
 //!
 //! This module has no threads and no settings of the broker, and does not know which
 //! logs there are.
@@ -49,12 +50,17 @@ pub struct CleanerCandidate {
     pub log: Arc<Log>,
     /// The high watermark. Records from this offset on are not compacted.
     pub high_watermark: Offset,
-    /// Whether the active segment is rolled as soon as most of the log is dirty, and not only when it is full. If the disk is short of space, this applies to all logs. Only a log with this flag is also compacted when it is *quiet*, which means that it has too few new records for a regular run.
+    /// Whether the active segment is rolled as soon as most of the log is dirty, and not only when
+    /// it is full. If the disk is short of space, this applies to all logs. Only a log with this
+    /// flag is also compacted when it is *quiet*, which means that it has too few new records for a
+    /// regular run.
     pub rolls_early: bool,
 }
 
 impl CleanerCandidate {
-    /// Returns the part of the log that can be compacted. Only sealed segments can, so this first rolls the active segment if early rolls are allowed and that makes the log due for compaction.
+    /// Returns the part of the log that can be compacted. Only sealed segments can, so this first
+    /// rolls the active segment if early rolls are allowed and that makes the log due for
+    /// compaction.
     fn roll_and_find_cleanable(&self) -> Result<CleanableRange, LogError> {
         let cleanable = self.log.cleanable_range(self.high_watermark)?;
         let may_roll = self.rolls_early || self.log.is_low_on_disk_space();
@@ -67,7 +73,9 @@ impl CleanerCandidate {
         Ok(cleanable)
     }
 
-    /// Compacts the log up to its high watermark. Returns `None` if there is nothing to do. A quiet log, which gets too few records to become due, first has its active segment rolled, because only sealed segments are compacted.
+    /// Compacts the log up to its high watermark. Returns `None` if there is nothing to do. A quiet
+    /// log, which gets too few records to become due, first has its active segment rolled, because
+    /// only sealed segments are compacted.
     fn compact(
         &self,
         trigger: CompactionTrigger,
@@ -122,7 +130,9 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// Creates the cleaner of a log directory, and reads from its checkpoint file how far each log was compacted. If the file is missing or invalid, all logs count as dirty, which only costs repeated work.
+    /// Creates the cleaner of a log directory, and reads from its checkpoint file how far each log
+    /// was compacted. If the file is missing or invalid, all logs count as dirty, which only costs
+    /// repeated work.
     #[must_use]
     pub fn open(env: &Env, dir: &LogDir) -> Cleaner {
         let path = dir.path().join(CHECKPOINT_FILE);
@@ -140,7 +150,8 @@ impl Cleaner {
 
         let cleaned_ends = bytes.map_or_else(BTreeMap::new, |bytes| {
             let mut cleaned_ends = checkpoint::decode(&bytes).unwrap_or_default();
-            // An offset that is too high would bring deleted keys back, so a file without a right checksum is ignored.
+            // An offset that is too high would bring deleted keys back, so a file without a right
+            // checksum is ignored.
             if checkpoint::take_checksum(&mut cleaned_ends) != Some(true) {
                 tracing::warn!(
                     file = %path.display(),
@@ -162,7 +173,8 @@ impl Cleaner {
         }
     }
 
-    /// Compacts the due log with the highest dirty ratio, and saves how far it got. After a failure that may persist, the log is skipped for a growing backoff.
+    /// Compacts the due log with the highest dirty ratio, and saves how far it got. After a failure
+    /// that may persist, the log is skipped for a growing backoff.
     pub fn compact_next(
         &self,
         candidates: Vec<CleanerCandidate>,
@@ -251,8 +263,8 @@ impl Cleaner {
         }
     }
 
-    /// Forgets how far a partition was compacted. For a partition whose last records are replaced by others, which are not compacted
-    /// yet.
+    /// Forgets how far a partition was compacted. For a partition whose last records are replaced
+    /// by others, which are not compacted yet.
     pub fn forget_partition(&self, topic: &str, partition: i32) {
         let cleaned_end = self
             .state
@@ -264,7 +276,9 @@ impl Cleaner {
         }
     }
 
-    /// Chooses the log with the highest dirty ratio among those that are due for compaction, and marks it as in progress. An internal log that gets too few records to become due (a quiet log) is due on a schedule instead.
+    /// Chooses the log with the highest dirty ratio among those that are due for compaction, and
+    /// marks it as in progress. An internal log that gets too few records to become due (a quiet
+    /// log) is due on a schedule instead.
     fn choose_dirtiest_log(&self, candidates: Vec<CleanerCandidate>) -> Option<DueLog> {
         let mut dirtiest: Option<DueLog> = None;
         for candidate in candidates {
@@ -275,7 +289,8 @@ impl Cleaner {
 
             let cleanable = match candidate.roll_and_find_cleanable() {
                 Ok(cleanable) => cleanable,
-                // Not a failure of this log's compaction: the log is gone, or the problem of its disk is reported elsewhere.
+                // Not a failure of this log's compaction: the log is gone, or the problem of its
+                // disk is reported elsewhere.
                 Err(LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. }) => continue,
                 Err(error) => {
                     let now = self.env.clock.monotonic();
@@ -317,7 +332,8 @@ impl Cleaner {
         is_claimed.then_some(due_log)
     }
 
-    /// Whether a log that gets too few new records for a regular compaction is due for a scheduled one, which lets its tombstones expire.
+    /// Whether a log that gets too few new records for a regular compaction is due for a scheduled
+    /// one, which lets its tombstones expire.
     fn is_quiet_run_due(&self, key: &TopicPartition, log: &Log) -> bool {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
@@ -328,7 +344,9 @@ impl Cleaner {
             .is_due(log, now)
     }
 
-    /// Whether a log may be compacted now: no other thread compacts it, and it is not backing off after a failure. If the log was just opened, also gives it its cleaned offset from the cleaner's checkpoint.
+    /// Whether a log may be compacted now: no other thread compacts it, and it is not backing off
+    /// after a failure. If the log was just opened, also gives it its cleaned offset from the
+    /// cleaner's checkpoint.
     fn prepare_if_eligible(&self, key: &TopicPartition, log: &Log) -> bool {
         let mut state = self.state.lock();
         let now = self.env.clock.monotonic();
@@ -336,7 +354,8 @@ impl Cleaner {
             return false;
         }
 
-        // If the checkpoint has no entry for the log, its cleaned end stays unknown, because the file may have been lost.
+        // If the checkpoint has no entry for the log, its cleaned end stays unknown, because the
+        // file may have been lost.
         if log.cleaned_end().is_none()
             && let Some(cleaned_end) = state
                 .cleaned_ends
@@ -348,7 +367,8 @@ impl Cleaner {
         true
     }
 
-    /// Writes how far each log was compacted to the cleaner's checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
+    /// Writes how far each log was compacted to the cleaner's checkpoint file. A failure is only
+    /// logged, because it just causes repeated work after a restart.
     fn save_checkpoint(&self) {
         let _checkpoint_guard = self.checkpoint_lock.lock();
         let state = self.state.lock();
@@ -364,7 +384,9 @@ impl Cleaner {
     }
 }
 
-/// If damaged records stopped a compaction, verifies their whole segment and quarantines what is damaged. Returns whether that quarantined a new range, so that the next run skips the segment. Returns false for any other error.
+/// If damaged records stopped a compaction, verifies their whole segment and quarantines what is
+/// damaged. Returns whether that quarantined a new range, so that the next run skips the segment.
+/// Returns false for any other error.
 fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn IoThrottle) -> bool {
     match error {
         CompactionError::Storage(LogError::Damaged { path, .. }) => log
@@ -376,7 +398,9 @@ fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn IoThrott
     }
 }
 
-/// Whether a compaction error may recur, so that the log should back off and be reported. A stop, a concurrent change and a closed log are no failures. A full disk and a failed (fenced) log directory are reported elsewhere.
+/// Whether a compaction error may recur, so that the log should back off and be reported. A stop, a
+/// concurrent change and a closed log are no failures. A full disk and a failed (fenced) log
+/// directory are reported elsewhere.
 fn is_persistent_failure(error: &CompactionError) -> bool {
     match error {
         CompactionError::Stopped | CompactionError::SegmentsChanged => false,

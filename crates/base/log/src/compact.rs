@@ -14,11 +14,13 @@
 //! - A record is removed only if there is a later one with the same key, if it is a tombstone or
 //!   marker past its delete horizon, or if its transaction was aborted. Segments are replaced in
 //!   order, so at any moment the log is a history that a consumer may have seen.
-//! - Tombstones and markers stay from [`Log::retain_tombstones_from`] on, and while a segment is damaged.
+//! - Tombstones and markers stay from [`Log::retain_tombstones_from`] on, and while a segment is
+//!   damaged.
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
-//! Locks: `run_lock` for the whole run, and the log's `sync_lock` only for each swap. A run never waits for appends or readers.
+//! Locks: `run_lock` for the whole run, and the log's `sync_lock` only for each swap. A run never
+//! waits for appends or readers.
 
 mod filter;
 mod free;
@@ -75,7 +77,8 @@ impl Default for CompactionConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CompactionTrigger {
     NewRecords,
-    /// The log has too few new records for a regular run. This run needs no dirty part, because tombstones may have expired.
+    /// The log has too few new records for a regular run. This run needs no dirty part, because
+    /// tombstones may have expired.
     QuietLog,
 }
 
@@ -126,14 +129,17 @@ impl Log {
         self.compaction.cleaned_end.store(end.0, Ordering::Release);
     }
 
-    /// Makes compaction retain tombstones and transaction markers from `offset` on, even past their delete horizon, because another replica may still need them. The batch headers next to a change of the leader epoch stay too. Also applies to a compaction that is in progress.
+    /// Makes compaction retain tombstones and transaction markers from `offset` on, even past their
+    /// delete horizon, because another replica may still need them. The batch headers next to a
+    /// change of the leader epoch stay too. Also applies to a compaction that is in progress.
     pub fn retain_tombstones_from(&self, offset: Offset) {
         self.compaction
             .tombstones_retained_from
             .store(offset.0, Ordering::Release);
     }
 
-    /// Whether a compaction has skipped a damaged segment. If so, the next run begins at the log start once no segment is damaged.
+    /// Whether a compaction has skipped a damaged segment. If so, the next run begins at the log
+    /// start once no segment is damaged.
     pub(crate) fn has_skipped_damage(&self) -> bool {
         self.compaction.has_skipped_damage.load(Ordering::Acquire)
     }
@@ -147,7 +153,8 @@ impl Log {
         ))
     }
 
-    /// Compacts the log below the offset `limit`, as far as the keys fit into the key map. Returns `None` if there is nothing to do.
+    /// Compacts the log below the offset `limit`, as far as the keys fit into the key map. Returns
+    /// `None` if there is nothing to do.
     pub fn compact(
         &self,
         limit: Offset,
@@ -157,7 +164,9 @@ impl Log {
         self.compact_with_trigger(CompactionTrigger::NewRecords, limit, config, throttle)
     }
 
-    /// Compacts the log below the offset `limit`, one compaction at a time. Afterwards, removes the files of replaced segments whose delete delay is over. Returns `None` if there is nothing to do.
+    /// Compacts the log below the offset `limit`, one compaction at a time. Afterwards, removes the
+    /// files of replaced segments whose delete delay is over. Returns `None` if there is nothing to
+    /// do.
     pub(crate) fn compact_with_trigger(
         &self,
         trigger: CompactionTrigger,
@@ -173,7 +182,9 @@ impl Log {
         result
     }
 
-    /// Runs one compaction: selects the sealed segments below the offset `limit`, builds the key map from the dirty ones, and rewrites the segments group by group. Returns `None` if there is nothing to do. The caller holds the compaction's `run_lock`.
+    /// Runs one compaction: selects the sealed segments below the offset `limit`, builds the key
+    /// map from the dirty ones, and rewrites the segments group by group. Returns `None` if there
+    /// is nothing to do. The caller holds the compaction's `run_lock`.
     fn compact_locked(
         &self,
         trigger: CompactionTrigger,
@@ -186,7 +197,8 @@ impl Log {
         let first_dirty = cleanable.first_dirty;
         let has_nothing_to_do = |end: Offset| match trigger {
             CompactionTrigger::NewRecords => end <= first_dirty,
-            // A log with few new records is compacted even without a dirty part, because its tombstones may have expired.
+            // A log with few new records is compacted even without a dirty part, because its
+            // tombstones may have expired.
             CompactionTrigger::QuietLog => end < first_dirty || end > limit,
         };
         if has_nothing_to_do(cleanable.first_uncleanable) {
@@ -288,7 +300,9 @@ impl Log {
         Ok(Some(stats))
     }
 
-    /// Replaces a storage error with [`CompactionError::SegmentsChanged`] if retention or truncation has removed one of `segments_read` in the meantime, because that explains the error.
+    /// Replaces a storage error with [`CompactionError::SegmentsChanged`] if retention or
+    /// truncation has removed one of `segments_read` in the meantime, because that explains the
+    /// error.
     fn explain_by_segment_change(
         &self,
         segments_read: &[Arc<Segment>],
@@ -316,7 +330,9 @@ impl Log {
             .is_none_or(|last| transaction_free_end >= last.end().next_offset)
     }
 
-    /// Finds the aborted transactions in `segments`. Their markers may be in `later_segments`, and count only below the offset `limit`. Remembers up to which offset the log has no transactional batches, so that the next scan starts there.
+    /// Finds the aborted transactions in `segments`. Their markers may be in `later_segments`, and
+    /// count only below the offset `limit`. Remembers up to which offset the log has no
+    /// transactional batches, so that the next scan starts there.
     fn scan_transactions(
         &self,
         segments: &[Arc<Segment>],
@@ -337,7 +353,9 @@ impl Log {
         Ok(scan)
     }
 
-    /// Builds the map from each record key in the dirty part of the log to its last offset, batch by batch, until the map is full. Skips control batches and the records of aborted transactions.
+    /// Builds the map from each record key in the dirty part of the log to its last offset, batch
+    /// by batch, until the map is full. Skips control batches and the records of aborted
+    /// transactions.
     fn build_key_map(
         &self,
         segments: &[Arc<Segment>],

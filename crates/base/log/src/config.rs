@@ -89,7 +89,8 @@ pub struct LogConfig {
     pub file_delete_delay_ms: u64,
     /// When an append is acknowledged.
     pub durability: Durability,
-    /// Whether batches may go through the journal. A copy then stays in the journal's files until that space is reused.
+    /// Whether batches may go through the journal. A copy then stays in the journal's files until
+    /// that space is reused.
     pub uses_journal: bool,
     /// Whether the log has an index of keys, and which headers count as keys too.
     pub key_index: Option<IndexedHeaders>,
@@ -120,7 +121,8 @@ pub struct LogConfig {
 const CLOSE_INDEX_BYTES: u32 = if cfg!(test) { 0 } else { 2 << 20 };
 
 impl LogConfig {
-    /// The limits of retention on the local disk: the age in milliseconds and the size in bytes. `None` means no limit, as for a topic whose cleanup policy lacks `delete`.
+    /// The limits of retention on the local disk: the age in milliseconds and the size in bytes.
+    /// `None` means no limit, as for a topic whose cleanup policy lacks `delete`.
     #[must_use]
     pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
         match self.tiering {

@@ -52,7 +52,8 @@ impl DamagedRange {
         self.start_offset..self.end_offset
     }
 
-    /// Logs an error that tells the operator about this damaged range of the partition in `dir`. Called once for each range, when it is found.
+    /// Logs an error that tells the operator about this damaged range of the partition in `dir`.
+    /// Called once for each range, when it is found.
     pub(crate) fn log_error(&self, dir: &Path) {
         tracing::error!(
             file = %dir.join(names::segment_file(self.segment_base_offset, names::LOG)).display(),

@@ -1,33 +1,39 @@
-//! The share of a disk that background work may take: compaction, checks, moves, cold reads and a local export.
+//! The share of a disk that background work may take: compaction, checks, moves, cold reads and a
+//! local export.
 //!
-//! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit of the journal in
-//! a hundred is slow, and shrink otherwise. Each worker pauses by itself, but more workers make more commits slow.
+//! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit
+//! of the journal in a hundred is slow, and shrink otherwise. Each worker pauses by itself, but
+//! more workers make more commits slow.
 //!
-//! Two limits keep the work from starving. It always gets a minimum share of the time. And no pause slows it to less than
-//! twice the rate of the appends, so that a cleaner or a consumer catches up.
+//! Two limits keep the work from starving. It always gets a minimum share of the time. And no pause
+//! slows it to less than twice the rate of the appends, so that a cleaner or a consumer catches up.
 //!
-//! There is no lock, because threads of the lowest priority read this, and the committer must not wait for them. A lost
-//! update only changes a pause.
+//! There is no lock, because threads of the lowest priority read this, and the committer must not
+//! wait for them. A lost update only changes a pause.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The unit of `pause_ratio` and `pause_ratio_max`: a pause as long as the step before it has this value.
+/// The unit of `pause_ratio` and `pause_ratio_max`: a pause as long as the step before it has this
+/// value.
 const RATIO_SCALE: u64 = 1000;
 /// A slow commit adds this to `pause_ratio`. Any other commit subtracts a hundredth of it.
 const PAUSE_RATIO_STEP: u64 = 500;
-/// A commit is slow if it takes longer than `SLOW_COMMIT_FACTOR` times a quick commit, plus `SLOW_COMMIT_MARGIN_NS`.
+/// A commit is slow if it takes longer than `SLOW_COMMIT_FACTOR` times a quick commit, plus
+/// `SLOW_COMMIT_MARGIN_NS`.
 const SLOW_COMMIT_FACTOR: u64 = 3;
 const SLOW_COMMIT_MARGIN_NS: u64 = 150_000;
 /// The longest pause after one step.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// With fewer syncs per second than this, a disk counts as idle.
 const BUSY_SYNCS_MIN: u64 = 10;
-/// A sync counts as one more sync for each such interval that it takes, because an overloaded disk completes only few.
+/// A sync counts as one more sync for each such interval that it takes, because an overloaded disk
+/// completes only few.
 const LONG_SYNC_MS: u64 = 20;
 
-/// Throttles background work on one disk while it slows down commits of the journal. The module's documentation describes how.
+/// Throttles background work on one disk while it slows down commits of the journal. The module's
+/// documentation describes how.
 #[derive(Debug, Default)]
 pub struct DiskBudget {
     /// The duration of a quick commit: about one commit in nine is faster than this.
@@ -48,7 +54,8 @@ struct SecondCounters {
 }
 
 impl DiskBudget {
-    /// Sets the percentage of the time that background work gets in any case. Until this is called, background work never pauses.
+    /// Sets the percentage of the time that background work gets in any case. Until this is called,
+    /// background work never pauses.
     pub fn set_min_time_percent(&self, percent: u8) {
         self.pause_ratio_max.store(
             100 * RATIO_SCALE / u64::from(percent.clamp(1, 100)) - RATIO_SCALE,
@@ -56,7 +63,8 @@ impl DiskBudget {
         );
     }
 
-    /// Counts a sync that has made `bytes` of appends durable, to measure how busy producers keep the disk. A long sync counts as several, because an overloaded disk completes only few.
+    /// Counts a sync that has made `bytes` of appends durable, to measure how busy producers keep
+    /// the disk. A long sync counts as several, because an overloaded disk completes only few.
     pub(crate) fn record_sync(&self, bytes: u64, duration: Duration, now: Duration) {
         let counters = self.current_counters(now);
         counters.syncs.fetch_add(
@@ -71,7 +79,9 @@ impl DiskBudget {
         self.current_counters(now).bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Returns the counters of the current second. Two sets alternate between even and odd seconds. The first call in a new second resets its set, and shortens the pauses of background work by a sixteenth.
+    /// Returns the counters of the current second. Two sets alternate between even and odd seconds.
+    /// The first call in a new second resets its set, and shortens the pauses of background work by
+    /// a sixteenth.
     fn current_counters(&self, now: Duration) -> &SecondCounters {
         let [even, odd] = &self.seconds;
         let counters = if now.as_secs().is_multiple_of(2) {
@@ -83,20 +93,23 @@ impl DiskBudget {
         if previous_second != now.as_secs() {
             counters.syncs.store(0, Relaxed);
             counters.bytes.store(0, Relaxed);
-            // Large batches bypass the journal, so there may be too few commits to shorten the pauses.
+            // Large batches bypass the journal, so there may be too few commits to shorten the
+            // pauses.
             self.pause_ratio
                 .store(self.pause_ratio.load(Relaxed) / 16 * 15, Relaxed);
         }
         counters
     }
 
-    /// Adapts the throttling of background work to one commit (write and sync) of the write-ahead journal. Updates the estimate of how long an undisturbed commit takes. Lengthens the pauses of background work if this commit was much slower, and shortens them a little otherwise.
+    /// Adapts the throttling of background work to one commit (write and sync) of the write-ahead
+    /// journal. Updates the estimate of how long an undisturbed commit takes. Lengthens the pauses
+    /// of background work if this commit was much slower, and shortens them a little otherwise.
     pub(crate) fn record_commit(&self, duration: Duration) {
         let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let quick_ns = match self.quick_commit_ns.load(Relaxed) {
             0 => duration_ns,
-            // The estimate rises more slowly than it falls, so that background work which delays most commits does not make them count
-            // as quick.
+            // The estimate rises more slowly than it falls, so that background work which delays
+            // most commits does not make them count as quick.
             quick_ns if duration_ns > quick_ns => quick_ns + quick_ns / 1024 + 1,
             quick_ns => quick_ns - quick_ns / 128,
         };
@@ -119,7 +132,8 @@ impl DiskBudget {
         self.recent_max(now, |second| &second.syncs) >= BUSY_SYNCS_MIN
     }
 
-    /// How long background work should pause after a step that has read or written `bytes`, and took `work_time`.
+    /// How long background work should pause after a step that has read or written `bytes`, and
+    /// took `work_time`.
     #[must_use]
     pub fn pause_after(&self, bytes: u64, work_time: Duration, now: Duration) -> Duration {
         let desired_pause = work_time
@@ -128,7 +142,10 @@ impl DiskBudget {
         desired_pause.min(self.longest_pause(bytes, work_time, now))
     }
 
-    /// The longest pause after a step of background work, which handled `bytes` in `work_time`, with which that work still runs at twice the rate of the producers and so catches up. Zero on an idle disk, or if throttling is off. Use it in place of [`DiskBudget::pause_after`] for a step whose main cost comes later, such as an upload.
+    /// The longest pause after a step of background work, which handled `bytes` in `work_time`,
+    /// with which that work still runs at twice the rate of the producers and so catches up. Zero
+    /// on an idle disk, or if throttling is off. Use it in place of [`DiskBudget::pause_after`] for
+    /// a step whose main cost comes later, such as an upload.
     #[must_use]
     pub fn longest_pause(&self, bytes: u64, work_time: Duration, now: Duration) -> Duration {
         if !self.is_busy(now) || self.pause_ratio_max.load(Relaxed) == 0 {

@@ -1,9 +1,9 @@
 //! Reads the files of a log directory offline and shows what is in them and where they are damaged.
 //!
-//! [`open`] chooses the format by the file name and returns an iterator of [`TxnIndexEntry`]. Damage is an
-//! entry with a position. If it is impossible to continue after damage, the iterator ends. This
-//! module writes nothing and takes no lock, so a file of a running node may end in the middle of a
-//! batch.
+//! [`open`] chooses the format by the file name and returns an iterator of [`TxnIndexEntry`].
+//! Damage is an entry with a position. If it is impossible to continue after damage, the iterator
+//! ends. This module writes nothing and takes no lock, so a file of a running node may end in the
+//! middle of a batch.
 
 use std::fmt;
 use std::io;
@@ -275,7 +275,8 @@ impl Iterator for Dump {
     }
 }
 
-/// Opens any file of a log directory to list its entries, like Kafka's `DumpLogSegments`. The file name selects the format. A segment is read batch by batch, and all other files at once.
+/// Opens any file of a log directory to list its entries, like Kafka's `DumpLogSegments`. The file
+/// name selects the format. A segment is read batch by batch, and all other files at once.
 pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
     let name = path
         .file_name()
@@ -286,7 +287,8 @@ pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
         path: path.to_owned(),
         source,
     };
-    // A `.torn` file, which has the bytes that recovery cut off a segment, has the format of a segment.
+    // A `.torn` file, which has the bytes that recovery cut off a segment, has the format of a
+    // segment.
     if let Some((base_offset, extension)) = names::parse_segment_file(name)
         && (extension == names::LOG || extension.ends_with(names::TORN))
     {
@@ -337,7 +339,8 @@ struct SegmentDump {
 }
 
 impl SegmentDump {
-    /// Reads the next batch of the segment and verifies its checksum. Returns `None` at the end of the file. After an unreadable header, returns the damage and then ends.
+    /// Reads the next batch of the segment and verifies its checksum. Returns `None` at the end of
+    /// the file. After an unreadable header, returns the damage and then ends.
     fn next_entry(&mut self) -> Option<DumpEntry> {
         if self.position >= self.len {
             return None;
@@ -390,7 +393,8 @@ impl SegmentDump {
     }
 }
 
-/// Returns how many of `bytes` belong to complete index entries of `entry_len` bytes. Adds any bytes left over at the end to `entries` as damage.
+/// Returns how many of `bytes` belong to complete index entries of `entry_len` bytes. Adds any
+/// bytes left over at the end to `entries` as damage.
 fn complete_len(bytes: &[u8], entry_len: usize, entries: &mut Vec<DumpEntry>) -> usize {
     let complete_bytes = bytes.len() - bytes.len() % entry_len;
     if complete_bytes != bytes.len() {
@@ -472,7 +476,8 @@ fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
     entries
 }
 
-/// Lists the aborted transactions in a `.txnindex` file, or one entry of damage if it cannot be decoded.
+/// Lists the aborted transactions in a `.txnindex` file, or one entry of damage if it cannot be
+/// decoded.
 fn dump_txn_index(bytes: &[u8]) -> Vec<DumpEntry> {
     match TxnIndexFile::decode(bytes) {
         Ok(file) => file
@@ -523,7 +528,8 @@ fn dump_leader_epochs(bytes: &[u8]) -> Vec<DumpEntry> {
     }
 }
 
-/// Lists the lines of a checkpoint file with one offset per partition. Reports an invalid line or a wrong checksum as damage.
+/// Lists the lines of a checkpoint file with one offset per partition. Reports an invalid line or a
+/// wrong checksum as damage.
 fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<DumpEntry> {
     match checkpoint::decode(bytes) {
         Ok(mut entries) => {
@@ -554,7 +560,8 @@ fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<DumpEntry> {
     }
 }
 
-/// Lists the entries of a file of the write-ahead journal, each followed by its records, and the damage between them.
+/// Lists the entries of a file of the write-ahead journal, each followed by its records, and the
+/// damage between them.
 fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, DumpError> {
     let to_error = |source| DumpError::Io {
         path: path.to_owned(),
@@ -579,7 +586,8 @@ fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, Dum
     Ok(entries)
 }
 
-/// Lists the ranges in a partition's `quarantine` file, which names the damaged records that are no longer served. Each is reported as damage.
+/// Lists the ranges in a partition's `quarantine` file, which names the damaged records that are no
+/// longer served. Each is reported as damage.
 fn dump_quarantine(bytes: &[u8]) -> Vec<DumpEntry> {
     let Some(quarantine) = Quarantine::decode(bytes) else {
         return vec![DumpEntry::Damage {
@@ -596,7 +604,8 @@ fn dump_quarantine(bytes: &[u8]) -> Vec<DumpEntry> {
         .collect()
 }
 
-/// Verifies a whole file of the key index, which maps hashes of record keys to offsets, and returns a one-line summary. The hashes in it would tell a person nothing.
+/// Verifies a whole file of the key index, which maps hashes of record keys to offsets, and returns
+/// a one-line summary. The hashes in it would tell a person nothing.
 fn dump_key_index(file: &dyn File) -> Vec<DumpEntry> {
     match RunTable::read(file).and_then(|table| table.read_all_entries(file).map(|_| table.header))
     {

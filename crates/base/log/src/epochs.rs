@@ -54,7 +54,8 @@ impl LeaderEpochCache {
         self
     }
 
-    /// Adds an epoch at the end. Returns false, and adds nothing, if the epoch or its start offset is not above the last one.
+    /// Adds an epoch at the end. Returns false, and adds nothing, if the epoch or its start offset
+    /// is not above the last one.
     fn try_push(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> bool {
         let last = self.entries.last();
         let increases = last.is_none_or(|(last_epoch, last_start)| {
@@ -110,7 +111,9 @@ impl LeaderEpochCache {
         self.get(count.checked_sub(1)?).map(|(epoch, _)| epoch)
     }
 
-    /// The greatest epoch that is not above `epoch`, and its end offset, as in OffsetForLeaderEpoch. Followers use this to find the offset where their log diverges from this one. `None` if `epoch` is newer than all known ones.
+    /// The greatest epoch that is not above `epoch`, and its end offset, as in
+    /// OffsetForLeaderEpoch. Followers use this to find the offset where their log diverges from
+    /// this one. `None` if `epoch` is newer than all known ones.
     #[must_use]
     pub fn end_offset_for(
         &self,
@@ -143,7 +146,8 @@ impl LeaderEpochCache {
         self.entries.len() != len_before
     }
 
-    /// Removes the epochs that ended before the new log start `start`. The epoch at `start` then starts there. Returns whether anything changed.
+    /// Removes the epochs that ended before the new log start `start`. The epoch at `start` then
+    /// starts there. Returns whether anything changed.
     pub fn truncate_from_start(&mut self, start: Offset) -> bool {
         let started_count = self
             .entries
@@ -165,7 +169,8 @@ impl LeaderEpochCache {
         self.entries.get(index).copied()
     }
 
-    /// Formats Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line `epoch offset` for each epoch.
+    /// Formats Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line
+    /// `epoch offset` for each epoch.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.entries.len());
@@ -176,7 +181,9 @@ impl LeaderEpochCache {
         text
     }
 
-    /// Parses Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line `epoch offset` for each epoch. Returns `None` if it is malformed or cut off, or if epochs or offsets do not increase.
+    /// Parses Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line
+    /// `epoch offset` for each epoch. Returns `None` if it is malformed or cut off, or if epochs or
+    /// offsets do not increase.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<LeaderEpochCache> {
         let text = std::str::from_utf8(bytes).ok()?;
@@ -229,8 +236,8 @@ impl SharedEpochCache {
         (latest >= LeaderEpoch::ZERO).then_some(latest)
     }
 
-    /// Like [`LeaderEpochCache::assign`], but fast if the epoch is already the newest, as in almost all
-    /// appends.
+    /// Like [`LeaderEpochCache::assign`], but fast if the epoch is already the newest, as in almost
+    /// all appends.
     pub fn assign(&self, epoch: LeaderEpoch, start: Offset) -> bool {
         self.latest() != Some(epoch) && self.update(|epochs| epochs.assign(epoch, start))
     }

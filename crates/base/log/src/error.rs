@@ -11,7 +11,8 @@ use uuid::Uuid;
 
 use crate::damage::DamagedRange;
 
-/// Fails if an earlier write or sync error has fenced the log directory. It then takes no more writes, because the state of its disk is unknown.
+/// Fails if an earlier write or sync error has fenced the log directory. It then takes no more
+/// writes, because the state of its disk is unknown.
 pub(crate) fn ensure_not_fenced(fatal_error: &OnceLock<LogError>) -> Result<(), LogError> {
     match fatal_error.get() {
         Some(cause) => Err(LogError::Fenced {
@@ -120,7 +121,9 @@ impl LogError {
         }
     }
 
-    /// Converts the I/O error of a write that can be undone or repeated as a whole. A full disk becomes [`LogError::Full`], which callers may retry. `operation` is the verb for the message.
+    /// Converts the I/O error of a write that can be undone or repeated as a whole. A full disk
+    /// becomes [`LogError::Full`], which callers may retry. `operation` is the verb for the
+    /// message.
     pub(crate) fn from_write(path: &Path, operation: &'static str, source: io::Error) -> LogError {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => LogError::Full {
@@ -143,7 +146,8 @@ impl LogError {
         matches!(self, LogError::Io { source, .. } if matches!(source.raw_os_error(), Some(23 | 24)))
     }
 
-    /// Whether the error is transient: the operation can succeed once there is disk space or a free file descriptor.
+    /// Whether the error is transient: the operation can succeed once there is disk space or a free
+    /// file descriptor.
     pub(crate) fn is_transient(&self) -> bool {
         self.is_full() || self.is_too_many_open_files()
     }
@@ -277,7 +281,8 @@ pub enum AppendError {
         /// The latest epoch in the log.
         latest: LeaderEpoch,
     },
-    /// A follower was given batches that begin before the end of its log, or a conditional append expected another end.
+    /// A follower was given batches that begin before the end of its log, or a conditional append
+    /// expected another end.
     #[error("the batches begin at offset {first}, but the log ends at {log_end}")]
     OutOfOrder {
         /// Base offset of the first batch.
@@ -323,7 +328,8 @@ impl AppendError {
 }
 
 impl From<BatchError> for AppendError {
-    /// Classifies a malformed batch. Only a wrong length or checksum counts as corruption, which the producer may retry.
+    /// Classifies a malformed batch. Only a wrong length or checksum counts as corruption, which
+    /// the producer may retry.
     fn from(error: BatchError) -> AppendError {
         match error {
             BatchError::Truncated { .. }

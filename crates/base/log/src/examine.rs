@@ -77,7 +77,10 @@ impl From<io::Error> for ExamineError {
     }
 }
 
-/// Verifies every batch of a segment, and returns all damaged parts in order. After damage, continues where the damaged batch's length field leads, or else searches byte by byte for the next valid batch. Calls `continue_after` with the number of bytes after each read, and stops if that returns false.
+/// Verifies every batch of a segment, and returns all damaged parts in order. After damage,
+/// continues where the damaged batch's length field leads, or else searches byte by byte for the
+/// next valid batch. Calls `continue_after` with the number of bytes after each read, and stops if
+/// that returns false.
 pub(crate) fn find_damaged_parts(
     segment: &SegmentToCheck<'_>,
     continue_after: &mut dyn FnMut(usize) -> bool,
@@ -107,7 +110,8 @@ pub(crate) fn find_damaged_parts(
             Err(invalid_batch) => invalid_batch,
         };
 
-        // The header of a damaged batch is believed only if its base offset continues the previous batch.
+        // The header of a damaged batch is believed only if its base offset continues the previous
+        // batch.
         let header = invalid_batch
             .header
             .filter(|header| tracker.is_expected_offset(header.base_offset));
@@ -139,7 +143,8 @@ struct ValidBatch {
     base_offset: Offset,
     next_offset: Offset,
     header: BatchHeader,
-    /// The batch was found by a byte-wise search, so it may only be the content of a damaged batch's record.
+    /// The batch was found by a byte-wise search, so it may only be the content of a damaged
+    /// batch's record.
     is_from_search: bool,
 }
 
@@ -161,7 +166,9 @@ struct SegmentWindow<'a, 'b> {
 }
 
 impl SegmentWindow<'_, '_> {
-    /// Returns the segment's bytes from `position` on: at least `min_len`, or all that are left. If they are not buffered, reads the next window past the page cache, and lets the caller's throttle stop the check.
+    /// Returns the segment's bytes from `position` on: at least `min_len`, or all that are left. If
+    /// they are not buffered, reads the next window past the page cache, and lets the caller's
+    /// throttle stop the check.
     fn bytes_at(&mut self, position: u32, min_len: usize) -> Result<&[u8], ExamineError> {
         let remaining = to_usize(self.segment.size.saturating_sub(position));
         let min_len = min_len.min(remaining);
@@ -189,7 +196,9 @@ impl SegmentWindow<'_, '_> {
         Ok(&self.bytes)
     }
 
-    /// Reads the batch at `position` and checks its length, its checksum and the bounds of its offsets. The inner error describes an invalid batch. The outer one means that the check could not go on.
+    /// Reads the batch at `position` and checks its length, its checksum and the bounds of its
+    /// offsets. The inner error describes an invalid batch. The outer one means that the check
+    /// could not go on.
     fn check_batch_at(
         &mut self,
         position: u32,
@@ -218,7 +227,8 @@ impl SegmentWindow<'_, '_> {
             );
         };
 
-        // The checksum is computed window by window, because a damaged length field may declare a huge batch.
+        // The checksum is computed window by window, because a damaged length field may declare a
+        // huge batch.
         let mut running_crc = crc::RunningCrc::default();
         let mut read_position = position + CRC_COVERAGE_START;
         while read_position < end_position {
@@ -254,7 +264,9 @@ impl SegmentWindow<'_, '_> {
         invalid(what, Some(header), Some(end_position))
     }
 
-    /// Compares the leader epoch of a batch, which its checksum does not cover, with the leader epoch cache. The inner error describes a mismatch. Recovery may have rebuilt the cache from a damaged batch, so the batch passes if one of its neighbours contradicts the cache too.
+    /// Compares the leader epoch of a batch, which its checksum does not cover, with the leader
+    /// epoch cache. The inner error describes a mismatch. Recovery may have rebuilt the cache from
+    /// a damaged batch, so the batch passes if one of its neighbours contradicts the cache too.
     fn check_leader_epoch(
         &mut self,
         batch: ValidBatch,
@@ -296,7 +308,8 @@ impl SegmentWindow<'_, '_> {
         }))
     }
 
-    /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base offset `expected_offset`.
+    /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base
+    /// offset `expected_offset`.
     fn is_batch_start(
         &mut self,
         position: u32,
@@ -311,7 +324,10 @@ impl SegmentWindow<'_, '_> {
         })
     }
 
-    /// Searches byte by byte from `position` on for the next valid batch with a base offset of at least `min_offset`, and returns its position. Each plausible header uses up one of `candidates_left`, so that records which look like batches cannot keep the search busy for ever.
+    /// Searches byte by byte from `position` on for the next valid batch with a base offset of at
+    /// least `min_offset`, and returns its position. Each plausible header uses up one of
+    /// `candidates_left`, so that records which look like batches cannot keep the search busy for
+    /// ever.
     fn search_next_batch(
         &mut self,
         mut position: u32,
@@ -367,7 +383,8 @@ struct OpenDamage {
     disputed_end: Option<Offset>,
 }
 
-/// The result for the batches checked so far. Everything before `end_offset` is either valid or part of a damaged range.
+/// The result for the batches checked so far. Everything before `end_offset` is either valid or
+/// part of a damaged range.
 struct DamageTracker<'a> {
     segment: &'a SegmentToCheck<'a>,
     damaged_parts: Vec<DamagedPart>,
@@ -394,7 +411,8 @@ impl<'a> DamageTracker<'a> {
         }
     }
 
-    /// Whether a damaged batch with this base offset would follow the previous batch without a gap, so that its header can be believed.
+    /// Whether a damaged batch with this base offset would follow the previous batch without a gap,
+    /// so that its header can be believed.
     fn is_expected_offset(&self, base_offset: Offset) -> bool {
         match (&self.unconfirmed, &self.open_damage) {
             (Some(unconfirmed), _) => base_offset == unconfirmed.next_offset,
@@ -403,7 +421,9 @@ impl<'a> DamageTracker<'a> {
         }
     }
 
-    /// Processes the next batch with a valid checksum. The checksum does not cover base offsets, so a batch after a gap stays unconfirmed until the next one arrives. This batch confirms that previous one, or disputes it by overlapping its offsets, which opens a damaged range.
+    /// Processes the next batch with a valid checksum. The checksum does not cover base offsets, so
+    /// a batch after a gap stays unconfirmed until the next one arrives. This batch confirms that
+    /// previous one, or disputes it by overlapping its offsets, which opens a damaged range.
     fn add_valid_batch(&mut self, mut batch: ValidBatch) {
         batch.is_from_search = std::mem::take(&mut self.is_next_from_search);
         let Some(previous) = self.unconfirmed else {
@@ -417,7 +437,8 @@ impl<'a> DamageTracker<'a> {
             self.accept(previous);
             self.accept(batch);
         } else if batch.base_offset > previous.next_offset {
-            // Another gap. That is normal after compaction, unless earlier batches contradicted each other.
+            // Another gap. That is normal after compaction, unless earlier batches contradicted
+            // each other.
             match disputed_end {
                 Some(dispute_limit) => {
                     let dispute_limit = dispute_limit.max(previous.next_offset);
@@ -448,7 +469,9 @@ impl<'a> DamageTracker<'a> {
         }
     }
 
-    /// Processes a batch with a valid checksum while no earlier one awaits confirmation. Accepts it if it has the expected base offset, and treats it as damage if its base offset is impossible. After a possible compaction gap, it waits for the next batch to confirm it.
+    /// Processes a batch with a valid checksum while no earlier one awaits confirmation. Accepts it
+    /// if it has the expected base offset, and treats it as damage if its base offset is
+    /// impossible. After a possible compaction gap, it waits for the next batch to confirm it.
     fn classify_batch(&mut self, batch: ValidBatch) {
         if batch.base_offset < self.end_offset {
             self.add_misplaced_batch(batch);
@@ -470,7 +493,8 @@ impl<'a> DamageTracker<'a> {
         }
     }
 
-    /// Records a batch whose base offset is certainly wrong as damage. If the damage begins with this batch, also works out the base offset that the next batch should have.
+    /// Records a batch whose base offset is certainly wrong as damage. If the damage begins with
+    /// this batch, also works out the base offset that the next batch should have.
     fn add_misplaced_batch(&mut self, batch: ValidBatch) {
         let what = format!(
             "the base offset is {}, expected {}",
@@ -491,7 +515,9 @@ impl<'a> DamageTracker<'a> {
         self.open_damage_at(position, what).expected_offset = expected_offset;
     }
 
-    /// Decides about the batch that awaits confirmation of its base offset, because no batch follows that could confirm it. Accepts it unless other batches contradict it, or a byte-wise search found it.
+    /// Decides about the batch that awaits confirmation of its base offset, because no batch
+    /// follows that could confirm it. Accepts it unless other batches contradict it, or a byte-wise
+    /// search found it.
     fn resolve_unconfirmed(&mut self) {
         let Some(batch) = self.unconfirmed.take() else {
             return;
@@ -505,7 +531,8 @@ impl<'a> DamageTracker<'a> {
         }
     }
 
-    /// Returns the damage whose end is not known yet. If there is none, begins one at `position` with the description `what`.
+    /// Returns the damage whose end is not known yet. If there is none, begins one at `position`
+    /// with the description `what`.
     fn open_damage_at(&mut self, position: u32, what: String) -> &mut OpenDamage {
         let start_offset = self.end_offset;
         self.open_damage.get_or_insert(OpenDamage {
@@ -517,7 +544,8 @@ impl<'a> DamageTracker<'a> {
         })
     }
 
-    /// Accepts the batch as valid. If a damaged range is open, ends it before this batch and adds it to the result.
+    /// Accepts the batch as valid. If a damaged range is open, ends it before this batch and adds
+    /// it to the result.
     fn accept(&mut self, batch: ValidBatch) {
         if let Some(open_damage) = self.open_damage.take() {
             // If the damage is known to end at `contiguous_from`, a gap after it is not part of it.
@@ -541,7 +569,9 @@ impl<'a> DamageTracker<'a> {
         self.end_offset = batch.next_offset;
     }
 
-    /// Ends the check of a segment, and returns all damaged parts. Decides about the last batch if its base offset is still unconfirmed, reports offsets that are missing at the end, and extends damage that is still open to the end of the segment.
+    /// Ends the check of a segment, and returns all damaged parts. Decides about the last batch if
+    /// its base offset is still unconfirmed, reports offsets that are missing at the end, and
+    /// extends damage that is still open to the end of the segment.
     fn finish(mut self) -> Vec<DamagedPart> {
         let SegmentToCheck {
             size,

@@ -13,7 +13,8 @@ use crate::error::LogError;
 /// small.
 const SHRINK_STEP_BYTES: u64 = if cfg!(test) { 50 } else { 1 << 20 };
 
-/// Creates or overwrites a whole file in place, and returns it. This is not atomic, and the caller syncs the file.
+/// Creates or overwrites a whole file in place, and returns it. This is not atomic, and the caller
+/// syncs the file.
 pub(crate) fn write(
     disk: &dyn Disk,
     path: &Path,
@@ -54,7 +55,8 @@ pub(crate) fn write_if_changed(
     }
 }
 
-/// Replaces a file atomically, by way of a temporary file: a crash leaves either the old or the new content.
+/// Replaces a file atomically, by way of a temporary file: a crash leaves either the old or the new
+/// content.
 pub(crate) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), LogError> {
     let result = disk.replace(path, content);
     let result = result.map_err(|error| LogError::from_write(path, "replace", error));
@@ -84,7 +86,9 @@ pub(crate) fn shrink(env: &Env, path: &Path) {
     shrink_while(env, path, || true);
 }
 
-/// Truncates a large file in steps before it is removed, because freeing all its blocks at once would stall the syncs of producers. Sleeps after each step for as long as it took, and stops when `should_continue` returns false. Errors are left to the removal to report.
+/// Truncates a large file in steps before it is removed, because freeing all its blocks at once
+/// would stall the syncs of producers. Sleeps after each step for as long as it took, and stops
+/// when `should_continue` returns false. Errors are left to the removal to report.
 pub(crate) fn shrink_while(env: &Env, path: &Path, should_continue: impl Fn() -> bool) {
     let Ok(file) = env.disk.open(path, OpenMode::Write) else {
         return;

@@ -28,15 +28,16 @@ impl Log {
     /// Appends whole batches copied from the leader, unchanged. Offsets may have gaps.
     ///
     /// If this fails, the first batches may have been appended, so the caller continues at the log
-    /// end. Fails with [`AppendError::OutOfOrder`] if the batches begin before the log end, and with
-    /// [`AppendError::StaleLeaderEpoch`] if they are older than the last record. The caller then has
-    /// to truncate the log first.
+    /// end. Fails with [`AppendError::OutOfOrder`] if the batches begin before the log end, and
+    /// with [`AppendError::StaleLeaderEpoch`] if they are older than the last record. The caller
+    /// then has to truncate the log first.
     ///
-    /// If the leader's log begins inside a batch, the first batch for an empty log begins before the
-    /// log end. It is accepted all the same.
+    /// If the leader's log begins inside a batch, the first batch for an empty log begins before
+    /// the log end. It is accepted all the same.
     pub fn append_as_follower(&self, bytes: &[u8]) -> Result<AppendInfo, AppendError> {
         if let Some(free_space) = &self.free_space {
-            // The leader has already accepted the records, so they may use a part of the disk's reserve.
+            // The leader has already accepted the records, so they may use a part of the disk's
+            // reserve.
             free_space.admit_internal(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
         }
 
@@ -48,7 +49,8 @@ impl Log {
         };
 
         if log_start == log_end && batches.first().is_some_and(straddles_log_end) {
-            // Move the empty log back to where the batch begins, and raise the log start again afterwards. That would forget the producer state, so it is carried over.
+            // Move the empty log back to where the batch begins, and raise the log start again
+            // afterwards. That would forget the producer state, so it is carried over.
             let first_offset = batches
                 .first()
                 .map_or(log_end, |batch| batch.header.base_offset);
@@ -64,7 +66,9 @@ impl Log {
         self.append_replicated_batches(bytes, &batches)
     }
 
-    /// Appends validated `batches` from the leader unchanged, and updates leader epochs, producers and transactions. `bytes` are the same batches, encoded. Rolls the active segment as often as necessary, so after an error the first batches may have been appended.
+    /// Appends validated `batches` from the leader unchanged, and updates leader epochs, producers
+    /// and transactions. `bytes` are the same batches, encoded. Rolls the active segment as often
+    /// as necessary, so after an error the first batches may have been appended.
     fn append_replicated_batches(
         &self,
         mut bytes: &[u8],
@@ -137,7 +141,8 @@ impl Log {
         Ok(info)
     }
 
-    /// Checks that the first batch from the leader can follow this follower's last record, by offset and by leader epoch. Drops a newer local epoch that has no records.
+    /// Checks that the first batch from the leader can follow this follower's last record, by
+    /// offset and by leader epoch. Drops a newer local epoch that has no records.
     fn check_first_replicated_batch(&self, header: &BatchHeader) -> Result<(), AppendError> {
         let first_offset = header.base_offset;
         let log_end = self.log_end();
@@ -165,7 +170,8 @@ impl Log {
         }
     }
 
-    /// Returns how many of the leading batches to write into the active segment, which is at least one. First rolls the segment if none fits and it is not empty.
+    /// Returns how many of the leading batches to write into the active segment, which is at least
+    /// one. First rolls the segment if none fits and it is not empty.
     fn roll_to_fit(
         &self,
         writer: &mut LogWriter,
@@ -181,7 +187,9 @@ impl Log {
         Ok(self.count_fitting_batches(writer, config, batches).max(1))
     }
 
-    /// Counts how many of the leading batches can go into the active segment, given its limits on size, age, index size and relative offsets. Also stops before a batch whose base offset a torn write could falsify unnoticed.
+    /// Counts how many of the leading batches can go into the active segment, given its limits on
+    /// size, age, index size and relative offsets. Also stops before a batch whose base offset a
+    /// torn write could falsify unnoticed.
     fn count_fitting_batches(
         &self,
         writer: &LogWriter,
@@ -213,7 +221,9 @@ impl Log {
     }
 }
 
-/// Parses the batches that a follower has fetched, and checks everything that does not depend on its log: checksums, sizes, record counts and increasing offsets. Compaction may have left gaps and empty batches.
+/// Parses the batches that a follower has fetched, and checks everything that does not depend on
+/// its log: checksums, sizes, record counts and increasing offsets. Compaction may have left gaps
+/// and empty batches.
 fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
     let mut valid_batches: SmallVec<[Batch<'_>; 4]> = SmallVec::new();
     for batch in batches(bytes) {
@@ -251,7 +261,9 @@ fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>,
     Ok(valid_batches)
 }
 
-/// Fails if the batch is so far after `previous_end` that a segment beginning there could not hold its offsets as 32-bit relative ones. A compacted segment keeps its last batch, so the leader's log has no such gap.
+/// Fails if the batch is so far after `previous_end` that a segment beginning there could not hold
+/// its offsets as 32-bit relative ones. A compacted segment keeps its last batch, so the leader's
+/// log has no such gap.
 fn check_gap(header: &BatchHeader, previous_end: Offset) -> Result<(), AppendError> {
     if header.last_offset() - previous_end <= i64::from(i32::MAX) {
         return Ok(());

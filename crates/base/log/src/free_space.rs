@@ -1,11 +1,15 @@
 //! Free space on the disk of a log directory, and the reserve that producers may not use.
 //!
-//! Deletions, committed offsets and metadata changes have to write something before they free anything. So records of clients are rejected while less than the reserve is free ([`FreeSpace::admit_client`]). The broker's own records, such as committed offsets, may use a part of the reserve ([`FreeSpace::admit_internal`]), and so may records copied from a leader. The rest is for what frees space: compaction writes a new segment before it removes the old one.
+//! Deletions, committed offsets and metadata changes have to write something before they free
+//! anything. So records of clients are rejected while less than the reserve is free
+//! ([`FreeSpace::admit_client`]). The broker's own records, such as committed offsets, may use a
+//! part of the reserve ([`FreeSpace::admit_internal`]), and so may records copied from a leader.
+//! The rest is for what frees space: compaction writes a new segment before it removes the old one.
 //!
-//! The caller measures the free space regularly ([`FreeSpace::measure`]). In between, everything that is
-//! appended is counted, so that a burst cannot use up the reserve. The count is too high rather
-//! than too low, because it includes the journal and preallocated blocks. So the free space is
-//! measured again before an append is rejected.
+//! The caller measures the free space regularly ([`FreeSpace::measure`]). In between, everything
+//! that is appended is counted, so that a burst cannot use up the reserve. The count is too high
+//! rather than too low, because it includes the journal and preallocated blocks. So the free space
+//! is measured again before an append is rejected.
 //!
 //! Invariant: while nothing else fills the disk, everything admitted since the last measurement
 //! fits above the reserve. A measurement may miss appends that are in progress. The reserve is
@@ -77,7 +81,8 @@ impl FreeSpace {
         free_space
     }
 
-    /// Sets the reserve, the free space that producers may not use. `None` means the default for the size of the disk. With 0, nothing is rejected until the disk is completely full.
+    /// Sets the reserve, the free space that producers may not use. `None` means the default for
+    /// the size of the disk. With 0, nothing is rejected until the disk is completely full.
     pub fn set_reserve(&self, bytes: Option<u64>) {
         let bytes = bytes.map_or(DEFAULT_RESERVE, |bytes| bytes.min(DEFAULT_RESERVE - 1));
         let previous = self.configured_reserve.swap(bytes, Ordering::AcqRel);
@@ -96,7 +101,9 @@ impl FreeSpace {
         self.bytes_counted.fetch_add(bytes, Ordering::AcqRel);
     }
 
-    /// Counts bytes that a client wants to append. Fails if they would use the reserve, the free space that is kept for the broker itself. The running count is too high rather than too low, so the disk is measured again before a rejection.
+    /// Counts bytes that a client wants to append. Fails if they would use the reserve, the free
+    /// space that is kept for the broker itself. The running count is too high rather than too low,
+    /// so the disk is measured again before a rejection.
     pub fn admit_client(&self, bytes: u64) -> Result<(), LogError> {
         if self.is_full() {
             return Err(self.disk_full_error());
@@ -111,7 +118,8 @@ impl FreeSpace {
         Err(self.disk_full_error())
     }
 
-    /// Whether the disk has space for `bytes` of the broker's own records, which may use a part of the reserve. Measures the free space again before it says no.
+    /// Whether the disk has space for `bytes` of the broker's own records, which may use a part of
+    /// the reserve. Measures the free space again before it says no.
     pub fn has_internal_space(&self, bytes: u64) -> bool {
         let fits = || {
             self.bytes_counted
@@ -126,7 +134,9 @@ impl FreeSpace {
         fits()
     }
 
-    /// Counts bytes that the broker itself wants to append, or that a follower copies. These may use a part of the disk's reserve. Fails if they would use the rest, which is kept for work that frees space, such as compaction.
+    /// Counts bytes that the broker itself wants to append, or that a follower copies. These may
+    /// use a part of the disk's reserve. Fails if they would use the rest, which is kept for work
+    /// that frees space, such as compaction.
     pub fn admit_internal(&self, bytes: u64) -> Result<(), LogError> {
         let is_within_limit = |total| total <= self.internal_limit.load(Ordering::Acquire);
         let total = self
@@ -163,7 +173,8 @@ impl FreeSpace {
         self.ballast_action().is_some()
     }
 
-    /// Removes the [`ballast`], a placeholder file of a few megabytes, when the disk is full, so that deletions can still be recorded. Creates it when there is space again.
+    /// Removes the [`ballast`], a placeholder file of a few megabytes, when the disk is full, so
+    /// that deletions can still be recorded. Creates it when there is space again.
     pub fn maintain_ballast(&self) {
         match self.ballast_action() {
             Some(BallastAction::Release) => self.ballast.release(&*self.env.disk),
@@ -191,7 +202,8 @@ impl FreeSpace {
             .next_action(space, self.reserve_for_disk(space.total))
     }
 
-    /// Records that a write failed because the disk itself is full, so that producers are rejected until a measurement finds space again. Logs only the first such failure.
+    /// Records that a write failed because the disk itself is full, so that producers are rejected
+    /// until a measurement finds space again. Logs only the first such failure.
     pub fn record_disk_full(&self, error: &LogError) {
         let was_full = self.is_full.swap(true, Ordering::AcqRel);
         if !was_full {
@@ -203,14 +215,17 @@ impl FreeSpace {
         }
     }
 
-    /// Measures the free space, and sets the limits for clients and for the broker's own records. The disk counts as full if `bytes` more would use the reserve, the free space that clients may not use. Returns whether records of clients are accepted.
+    /// Measures the free space, and sets the limits for clients and for the broker's own records.
+    /// The disk counts as full if `bytes` more would use the reserve, the free space that clients
+    /// may not use. Returns whether records of clients are accepted.
     fn measure_for(&self, bytes: u64) -> bool {
         let _guard = self.measure_lock.lock();
         let bytes_counted = self.bytes_counted.load(Ordering::Acquire);
         let space = match self.env.disk.space(&self.path) {
             Ok(space) => space,
             Err(error) => {
-                // Without a measurement, nothing is rejected here. The disk itself still fails writes when it is full.
+                // Without a measurement, nothing is rejected here. The disk itself still fails
+                // writes when it is full.
                 tracing::debug!(dir = %self.path.display(), %error, "cannot measure the free space");
                 self.client_limit.store(u64::MAX, Ordering::Release);
                 self.internal_limit.store(u64::MAX, Ordering::Release);
@@ -219,7 +234,8 @@ impl FreeSpace {
         };
 
         let reserve = self.reserve_for_disk(space.total);
-        // Slightly more than the reserve, so that producers are not rejected and accepted in quick succession.
+        // Slightly more than the reserve, so that producers are not rejected and accepted in quick
+        // succession.
         let resume_threshold = reserve.saturating_add((reserve / 8).max(space.total / 1024));
         if self.is_full() {
             if space.available >= resume_threshold {

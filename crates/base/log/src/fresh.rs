@@ -42,7 +42,10 @@ struct Generation {
 }
 
 impl Freshness {
-    /// Records an append at `position`. For one to two seconds, its bytes count as fresh: they are still in the page cache, and are served without verifying their checksum. Appends are grouped into generations of one second, of which the last two are kept. Call this before the write, which may be slow.
+    /// Records an append at `position`. For one to two seconds, its bytes count as fresh: they are
+    /// still in the page cache, and are served without verifying their checksum. Appends are
+    /// grouped into generations of one second, of which the last two are kept. Call this before the
+    /// write, which may be slow.
     pub fn record_append(&self, position: u32, clock: &Arc<dyn Clock>) {
         let generation = Generation {
             position: position.into(),
@@ -69,7 +72,8 @@ impl Freshness {
         self.start_position().is_some_and(|start| start <= position)
     }
 
-    /// The position from which the segment's bytes are fresh: written so recently that they are still in the page cache and need no verification. `None` if no byte is.
+    /// The position from which the segment's bytes are fresh: written so recently that they are
+    /// still in the page cache and need no verification. `None` if no byte is.
     pub fn start_position(&self) -> Option<u64> {
         let generations = self.0.lock();
         let Generations {
@@ -109,7 +113,8 @@ pub(crate) struct WatchedFile {
 }
 
 impl File for WatchedFile {
-    /// Tries the page cache first, so that a miss is noticed and the bytes lose their exemption from verification.
+    /// Tries the page cache first, so that a miss is noticed and the bytes lose their exemption
+    /// from verification.
     fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         // The first attempt also turns off read-ahead, which would load pages unnoticed.
         match self.read_in_memory_at(bytes, position) {
@@ -120,7 +125,8 @@ impl File for WatchedFile {
         }
     }
 
-    /// Reads only from the page cache. After a miss, the kernel may load the pages from the disk, so recently written bytes there have to be verified again.
+    /// Reads only from the page cache. After a miss, the kernel may load the pages from the disk,
+    /// so recently written bytes there have to be verified again.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         let result = self.file.read_in_memory_at(bytes, position);
         let is_complete = result.as_ref().is_ok_and(|count| *count == bytes.len());

@@ -29,7 +29,8 @@ pub(crate) struct FileHandleBudget {
 #[derive(Debug)]
 pub(crate) struct UnsyncedFile {
     pub file: Arc<dyn File>,
-    /// Counts this file in [`FileHandleBudget::sealed_file_counter`]. `None` if the file is not counted.
+    /// Counts this file in [`FileHandleBudget::sealed_file_counter`]. `None` if the file is not
+    /// counted.
     _permit: Option<Arc<()>>,
 }
 

@@ -3,8 +3,8 @@
 //! Both are only hints for where to start reading. An entry of the offset index holds the *last*
 //! offset of a batch and the position at which the batch begins. An entry of the time index holds
 //! the highest timestamp so far and the last offset of the batch with that timestamp. Offsets are
-//! relative to the segment's base offset. Entries strictly increase, and [`SegmentIndex::decode`] insists
-//! on that: it rejects a file that a crash has torn, and the index is then rebuilt from the
+//! relative to the segment's base offset. Entries strictly increase, and [`SegmentIndex::decode`]
+//! insists on that: it rejects a file that a crash has torn, and the index is then rebuilt from the
 //! records.
 
 use records::{Offset, Timestamp};
@@ -42,7 +42,8 @@ pub(crate) struct SegmentIndex {
 }
 
 impl SegmentIndex {
-    /// Adds an offset index entry for a batch. Ignores one that does not come after the last entry, because entries must strictly increase.
+    /// Adds an offset index entry for a batch. Ignores one that does not come after the last entry,
+    /// because entries must strictly increase.
     pub fn push_offset(&mut self, relative_offset: u32, position: u32) {
         let last_entry = self.offsets.last();
         if last_entry
@@ -68,7 +69,8 @@ impl SegmentIndex {
         }
     }
 
-    /// The last entry at or before `relative_offset`. A walk that starts there finds the batch with that offset.
+    /// The last entry at or before `relative_offset`. A walk that starts there finds the batch with
+    /// that offset.
     #[must_use]
     pub fn floor_entry(&self, relative_offset: u32) -> Option<OffsetEntry> {
         let count = self
@@ -93,7 +95,8 @@ impl SegmentIndex {
             .copied()
     }
 
-    /// The last entry with a lower timestamp. No batch up to the one that it names reaches `timestamp`.
+    /// The last entry with a lower timestamp. No batch up to the one that it names reaches
+    /// `timestamp`.
     #[must_use]
     pub fn time_entry_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
         let count = self
@@ -105,7 +108,8 @@ impl SegmentIndex {
             .copied()
     }
 
-    /// Returns the contents of the `.index` and the `.timeindex` file, in that order and in Kafka's format.
+    /// Returns the contents of the `.index` and the `.timeindex` file, in that order and in Kafka's
+    /// format.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut offsets = Vec::with_capacity(self.offsets.len() * OFFSET_ENTRY_LEN);
@@ -122,7 +126,9 @@ impl SegmentIndex {
         (offsets, times)
     }
 
-    /// Parses the `.index` and `.timeindex` files of a segment with `segment_size` bytes. Returns `None` if their entries are incomplete, do not increase or point beyond the segment, as after a torn write.
+    /// Parses the `.index` and `.timeindex` files of a segment with `segment_size` bytes. Returns
+    /// `None` if their entries are incomplete, do not increase or point beyond the segment, as
+    /// after a torn write.
     #[must_use]
     pub fn decode(offsets: &[u8], times: &[u8], segment_size: u32) -> Option<SegmentIndex> {
         let mut index = SegmentIndex::default();
@@ -162,7 +168,8 @@ pub(crate) fn checksum(base_offset: Offset, offsets: &[u8], times: &[u8]) -> u32
     records::crc::crc32c(&parts.concat())
 }
 
-/// The entries of an `.index` file, unchecked: each is a relative offset and a position of four bytes. `None` if the file ends inside an entry.
+/// The entries of an `.index` file, unchecked: each is a relative offset and a position of four
+/// bytes. `None` if the file ends inside an entry.
 pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = OffsetEntry> + '_> {
     let (entries, rest) = bytes.as_chunks::<OFFSET_ENTRY_LEN>();
     rest.is_empty().then(|| {
@@ -173,7 +180,8 @@ pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = Offset
     })
 }
 
-/// The entries of a `.timeindex` file, unchecked: each is a timestamp of eight bytes and a relative offset of four. `None` if the file ends inside an entry.
+/// The entries of a `.timeindex` file, unchecked: each is a timestamp of eight bytes and a relative
+/// offset of four. `None` if the file ends inside an entry.
 pub(crate) fn time_entries(bytes: &[u8]) -> Option<impl Iterator<Item = TimeEntry> + '_> {
     let (entries, rest) = bytes.as_chunks::<TIME_ENTRY_LEN>();
     rest.is_empty().then(|| {

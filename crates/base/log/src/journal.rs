@@ -11,10 +11,11 @@
 //! journal too, or synced. Large batches are not worth writing twice. They bypass the journal, and
 //! so does everything after them until they are synced (see `Log::write_block`).
 //!
-//! Several commits can be in flight ([`commit`]). Meanwhile, a file may be filled with zeros in advance ([`filling`]).
+//! Several commits can be in flight ([`commit`]). Meanwhile, a file may be filled with zeros in
+//! advance ([`filling`]).
 //!
-//! Locks: `writer` (held while a commit begins or ends), then `pending` (held for a copy into memory,
-//! never for I/O).
+//! Locks: `writer` (held while a commit begins or ends), then `pending` (held for a copy into
+//! memory, never for I/O).
 //!
 //! What a crash leaves: the files of the ring, in which the last entries may be torn. The catalogue
 //! has the number of the first entry that is needed ([`crate::catalogue`]). [`durable_ends`] and
@@ -66,15 +67,18 @@ use crate::free_space::FreeSpace;
 /// The journal's directory within the log directory.
 pub(crate) const DIR_NAME: &str = "journal";
 
-/// The most commits that are in flight at once. With this many, an append waits for at most about an eighth of a sync before its own commit begins.
+/// The most commits that are in flight at once. With this many, an append waits for at most about
+/// an eighth of a sync before its own commit begins.
 pub(crate) const COMMITS_IN_FLIGHT_MAX: usize = 8;
-/// Space in an entry for records that are added without a check of its size: checkpoint offsets and forget records, a few bytes per partition at a time.
+/// Space in an entry for records that are added without a check of its size: checkpoint offsets and
+/// forget records, a few bytes per partition at a time.
 const CONTROL_RECORD_BYTES_MAX: usize = 1 << 20;
 
 /// Most partitions that one entry forgets.
 const FORGETS_PER_ENTRY_MAX: usize = 4096;
 
-/// The most partitions whose checkpoint offsets one proof entry holds. Their size is part of `CONTROL_RECORD_BYTES_MAX`.
+/// The most partitions whose checkpoint offsets one proof entry holds. Their size is part of
+/// `CONTROL_RECORD_BYTES_MAX`.
 const PARTITIONS_PER_PROOF_MAX: usize = 1024;
 
 /// Default of [`JournalConfig::partition_bytes_max`].
@@ -111,7 +115,8 @@ enum OffsetsReason {
     Requested,
     /// The log is being truncated, so earlier offsets no longer hold.
     Truncated,
-    /// A proof entry repeats the offsets, because an entry that has them may turn out to be damaged.
+    /// A proof entry repeats the offsets, because an entry that has them may turn out to be
+    /// damaged.
     Proof,
 }
 
@@ -122,13 +127,15 @@ struct JournalWriter {
     next_sequence: u64,
     /// See [`JournalUsage::bytes_written`].
     bytes_written: u64,
-    /// The journal file that `defined_log_ids` is about, identified by the ring's count of begun files.
+    /// The journal file that `defined_log_ids` is about, identified by the ring's count of begun
+    /// files.
     definitions_file_generation: u64,
     /// The log ids of the partitions that are defined in that file.
     defined_log_ids: BTreeSet<u32>,
     /// Zeros are being written ahead of the entries.
     is_zero_filling: bool,
-    /// The entries before `next_sequence` that are not known to be durable yet, oldest first. Each is `None` until the disk has finished it.
+    /// The entries before `next_sequence` that are not known to be durable yet, oldest first. Each
+    /// is `None` until the disk has finished it.
     in_flight: VecDeque<Option<WrittenCommit>>,
     /// The entry in flight begins or grows a file.
     is_growing_file: bool,
@@ -152,7 +159,8 @@ pub(crate) struct JournalUsage {
     pub retained_bytes: u64,
     /// Bytes of the records in all entries since the start.
     pub bytes_written: u64,
-    /// Too little of the journal's files is filled with zeros ahead of the entries, so another step of filling is due.
+    /// Too little of the journal's files is filled with zeros ahead of the entries, so another step
+    /// of filling is due.
     pub needs_zero_fill: bool,
 }
 
@@ -178,7 +186,10 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Opens the write-ahead journal that all partitions of the log directory `dir` share, and replays it: writes into the segments what only the journal has, and updates `catalogue`, the stored state of all partitions. The entries are needed until the next checkpoint has synced the segments.
+    /// Opens the write-ahead journal that all partitions of the log directory `dir` share, and
+    /// replays it: writes into the segments what only the journal has, and updates `catalogue`, the
+    /// stored state of all partitions. The entries are needed until the next checkpoint has synced
+    /// the segments.
     pub(crate) fn open(
         env: &Env,
         dir: &Path,
@@ -276,7 +287,10 @@ impl Journal {
         Ok((journal, report))
     }
 
-    /// Returns the sequence number from which the write-ahead journal can be replayed safely if the catalogue, which normally stores that number, is missing. It is the first entry after the last missing file. Files are reused in any order, so the missing file may have held a record that voids an earlier write.
+    /// Returns the sequence number from which the write-ahead journal can be replayed safely if the
+    /// catalogue, which normally stores that number, is missing. It is the first entry after the
+    /// last missing file. Files are reused in any order, so the missing file may have held a record
+    /// that voids an earlier write.
     pub(crate) fn first_safe_entry(
         disk: &dyn Disk,
         dir: &Path,
@@ -293,7 +307,9 @@ impl Journal {
         Ok(last_missing_file.map_or(0, |damage| damage.last_sequence + 1))
     }
 
-    /// Replays the write-ahead journal again for the `unwritten` partitions, whose segments the disk had no space for at startup. Returns the partitions that still lack space. Nobody may use them meanwhile.
+    /// Replays the write-ahead journal again for the `unwritten` partitions, whose segments the
+    /// disk had no space for at startup. Returns the partitions that still lack space. Nobody may
+    /// use them meanwhile.
     pub(crate) fn replay_unwritten(
         &self,
         dir: &Path,
@@ -309,7 +325,8 @@ impl Journal {
         replay::replay_unwritten(disk, dir, &entries, catalogue, unwritten)
     }
 
-    /// Gives a partition the short id under which it appears in journal entries, and returns its state.
+    /// Gives a partition the short id under which it appears in journal entries, and returns its
+    /// state.
     pub(crate) fn register_partition(
         &self,
         topic: &str,
@@ -320,7 +337,10 @@ impl Journal {
         Arc::new(JournalPartition::new(log_id, topic, partition, topic_id))
     }
 
-    /// Adds a partition's appended batches to the next entry of the write-ahead journal, whose commit makes them durable. They are at `position` in the segment `base_offset`, and `end_offset` is the offset after them. Returns false, and adds nothing, if the entry is full or would carry too much of this partition. The caller then has to sync the segment.
+    /// Adds a partition's appended batches to the next entry of the write-ahead journal, whose
+    /// commit makes them durable. They are at `position` in the segment `base_offset`, and
+    /// `end_offset` is the offset after them. Returns false, and adds nothing, if the entry is full
+    /// or would carry too much of this partition. The caller then has to sync the segment.
     pub(crate) fn try_append(
         &self,
         partition: &Arc<JournalPartition>,
@@ -358,14 +378,17 @@ impl Journal {
         true
     }
 
-    /// Durably writes a *forget record* for each of these partitions: replay then skips all earlier writes to their segments with base offsets below `below`. This has to precede the deletion or rewrite of those segments.
+    /// Durably writes a *forget record* for each of these partitions: replay then skips all earlier
+    /// writes to their segments with base offsets below `below`. This has to precede the deletion
+    /// or rewrite of those segments.
     pub(crate) fn forget_segments(
         &self,
         partitions: &[TopicIdPartition],
         below: Offset,
     ) -> Result<(), LogError> {
         for chunk in partitions.chunks(FORGETS_PER_ENTRY_MAX) {
-            // Earlier failed entries go first. Otherwise each retry on a full disk would make the next entry larger.
+            // Earlier failed entries go first. Otherwise each retry on a full disk would make the
+            // next entry larger.
             self.commit_failed_groups()?;
             let mut pending = self.pending.lock();
             for &(topic_id, partition) in chunk {
@@ -383,7 +406,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Voids all earlier journal writes to these partitions, so that replay skips them. This becomes durable with the next commit, whenever that is.
+    /// Voids all earlier journal writes to these partitions, so that replay skips them. This
+    /// becomes durable with the next commit, whenever that is.
     pub(crate) fn queue_forget_partitions(&self, partitions: &[TopicIdPartition]) {
         let mut pending = self.pending.lock();
         for &(topic_id, partition) in partitions {
@@ -398,7 +422,10 @@ impl Journal {
         pending.needs_proof = true;
     }
 
-    /// Adds a partition's checkpoint offsets (log start, recovery point and durable end) to the next journal entry. For a truncation, first adds a forget record, which voids the partition's earlier entries. A proof entry, which only shows that earlier entries were durable, needs no proof itself.
+    /// Adds a partition's checkpoint offsets (log start, recovery point and durable end) to the
+    /// next journal entry. For a truncation, first adds a forget record, which voids the
+    /// partition's earlier entries. A proof entry, which only shows that earlier entries were
+    /// durable, needs no proof itself.
     fn queue_offsets(
         &self,
         partition: &Arc<JournalPartition>,
@@ -420,7 +447,8 @@ impl Journal {
                 below,
             }
             .encode_into(pending.body.body_mut());
-            // Replay must not apply the forget record without the offsets. With the partition's definition in the same entry, they can be read even if earlier entries are damaged.
+            // Replay must not apply the forget record without the offsets. With the partition's
+            // definition in the same entry, they can be read even if earlier entries are damaged.
             partition.definition().encode_into(pending.body.body_mut());
         }
         JournalRecord::Marks {
@@ -441,7 +469,11 @@ impl Journal {
         self.proofs.is_missing()
     }
 
-    /// Writes a *proof entry* if one is due: a journal entry which shows that the ones before it were durable, so that recovery can tell damage from a torn write. It is due if something is unproven, and either nothing was committed since the last call, a segment was synced without the journal, or the last proof entry is long ago. Called periodically. `queue_offsets` must add the checkpoint offsets of each partition that it is given.
+    /// Writes a *proof entry* if one is due: a journal entry which shows that the ones before it
+    /// were durable, so that recovery can tell damage from a torn write. It is due if something is
+    /// unproven, and either nothing was committed since the last call, a segment was synced without
+    /// the journal, or the last proof entry is long ago. Called periodically. `queue_offsets` must
+    /// add the checkpoint offsets of each partition that it is given.
     pub(crate) fn write_proof_if_due(
         &self,
         queue_offsets: impl Fn(&[TopicIdPartition]),
@@ -472,7 +504,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Frees the buffers that are kept for the next commit. They are seldom needed soon, because this is mostly called when the journal is idle.
+    /// Frees the buffers that are kept for the next commit. They are seldom needed soon, because
+    /// this is mostly called when the journal is idle.
     fn free_buffers(&self) {
         self.writer.lock().spare_buffers.clear();
         let mut pending = self.pending.lock();
@@ -481,7 +514,9 @@ impl Journal {
         }
     }
 
-    /// Commits proof entries, which show that all earlier journal entries were durable. `queue_offsets` adds the checkpoint offsets of `partitions` to them, a limited number to each. Commits one entry even if there are no partitions.
+    /// Commits proof entries, which show that all earlier journal entries were durable.
+    /// `queue_offsets` adds the checkpoint offsets of `partitions` to them, a limited number to
+    /// each. Commits one entry even if there are no partitions.
     fn commit_proof_entries(
         &self,
         partitions: &[Arc<JournalPartition>],
@@ -504,7 +539,8 @@ impl Journal {
         self.proofs.state.lock().is_stopped = true;
     }
 
-    /// Passes `result` through. If it is an error, fences the log directory, which then takes no more writes.
+    /// Passes `result` through. If it is an error, fences the log directory, which then takes no
+    /// more writes.
     pub(crate) fn fence_dir_on_error<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result {
             self.fence_dir(error);
@@ -512,7 +548,8 @@ impl Journal {
         result
     }
 
-    /// Stops all further writes to the log directory, because the state of its disk is unknown after `error`. Logs only the first such error.
+    /// Stops all further writes to the log directory, because the state of its disk is unknown
+    /// after `error`. Logs only the first such error.
     fn fence_dir(&self, error: &LogError) {
         if self.fatal_error.set(error.clone()).is_ok() {
             tracing::error!(
@@ -523,7 +560,9 @@ impl Journal {
         }
     }
 
-    /// Waits until no commit is in flight, and returns the sequence number of the next journal entry. Committed entries have smaller numbers. The next entry and those after it can be read without the earlier ones, so a checkpoint can let replay start there.
+    /// Waits until no commit is in flight, and returns the sequence number of the next journal
+    /// entry. Committed entries have smaller numbers. The next entry and those after it can be read
+    /// without the earlier ones, so a checkpoint can let replay start there.
     pub(crate) fn begin_replay_point(&self) -> u64 {
         let mut writer = self.writer.lock();
         writer.drain_waiters += 1;
@@ -539,13 +578,16 @@ impl Journal {
         writer.next_sequence - writer.in_flight.len() as u64
     }
 
-    /// Records that the catalogue needs no entry before the sequence number `start`, so that their files can be reused.
+    /// Records that the catalogue needs no entry before the sequence number `start`, so that their
+    /// files can be reused.
     pub(crate) fn release_before(&self, start: u64) {
         self.writer.lock().ring.release_before(start);
         self.durable_ends.release_before(start);
     }
 
-    /// Reports how full the write-ahead journal is, and whether its files should be filled with zeros ahead of the next entries. The syncer calls this after each commit to schedule background work.
+    /// Reports how full the write-ahead journal is, and whether its files should be filled with
+    /// zeros ahead of the next entries. The syncer calls this after each commit to schedule
+    /// background work.
     pub(crate) fn usage(&self) -> JournalUsage {
         let writer = self.writer.lock();
         JournalUsage {
@@ -558,7 +600,8 @@ impl Journal {
     }
 }
 
-/// Builds a journal entry with any `body` and a valid header, padded to whole pages. For fuzz targets.
+/// Builds a journal entry with any `body` and a valid header, padded to whole pages. For fuzz
+/// targets.
 #[cfg(feature = "test-support")]
 pub(crate) fn build_entry(directory_id: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);

@@ -1,6 +1,9 @@
 //! The index of keys: which offsets may have a record with a given key or header value.
 //!
-//! The index is a list of runs. A run is a sorted file ([`file`]) for a range of whole batches in one segment. Runs never overlap. [`build`] fills the gaps between them, and a [`KeyLookup`](crate::KeyLookup) hands the gaps to its caller to scan. So a run that is late, missing or damaged costs only time.
+//! The index is a list of runs. A run is a sorted file ([`file`]) for a range of whole batches in
+//! one segment. Runs never overlap. [`build`] fills the gaps between them, and a
+//! [`KeyLookup`](crate::KeyLookup) hands the gaps to its caller to scan. So a run that is late,
+//! missing or damaged costs only time.
 //!
 //! Truncation, compaction, retention and repair know nothing of the index. A [`Segment`] only ever
 //! grows, and whatever else changes a file makes a new `Segment`. So a run counts while the log has
@@ -69,7 +72,9 @@ fn uncovered_ranges(
 }
 
 impl Log {
-    /// Whether the log's key index has work left: the log has changed since indexing last caught up, or the index was switched off and its files remain. Such a log must not be closed as idle, because only open logs are indexed.
+    /// Whether the log's key index has work left: the log has changed since indexing last caught
+    /// up, or the index was switched off and its files remain. Such a log must not be closed as
+    /// idle, because only open logs are indexed.
     pub(crate) fn awaits_indexing(&self) -> bool {
         if self.config.load().key_index.is_none() {
             return self.key_index.has_files.load(Ordering::Acquire);
@@ -89,8 +94,8 @@ impl Log {
         u32::try_from(bits >> 32).unwrap_or_default()
     }
 
-    /// Computes the checksum that ties a run to its topic, to the indexed headers and to the header of its last batch. Batches with the
-    /// same offset and leader epoch have the same history.
+    /// Computes the checksum that ties a run to its topic, to the indexed headers and to the header
+    /// of its last batch. Batches with the same offset and leader epoch have the same history.
     fn fingerprint(&self, headers: IndexedHeaders, last_header: &[u8; HEADER_LEN]) -> u32 {
         crc::crc32c_parts(&[
             self.topic_id.as_bytes(),
@@ -113,7 +118,9 @@ impl Log {
         }
     }
 
-    /// Returns the valid runs of the key index (sorted files that each cover a range of offsets) in offset order, and the segments that they were checked against. First checks the runs that are new or whose segment was replaced, and queues invalid ones for removal.
+    /// Returns the valid runs of the key index (sorted files that each cover a range of offsets) in
+    /// offset order, and the segments that they were checked against. First checks the runs that
+    /// are new or whose segment was replaced, and queues invalid ones for removal.
     fn validate_runs(&self, headers: IndexedHeaders) -> (Vec<IndexRun>, Arc<Vec<Arc<Segment>>>) {
         let mut runs = self.key_index.runs.lock();
         let IndexRuns {
@@ -153,7 +160,9 @@ impl Log {
         (checked.clone(), segments)
     }
 
-    /// Returns the run (one file of the key index) for `offsets`, if it can be read and still matches the log: the last batch that it covers is at the same position, with the same header.
+    /// Returns the run (one file of the key index) for `offsets`, if it can be read and still
+    /// matches the log: the last batch that it covers is at the same position, with the same
+    /// header.
     fn check_run(
         &self,
         headers: IndexedHeaders,
@@ -185,7 +194,9 @@ impl Log {
 }
 
 impl LogDir {
-    /// Whether a closed partition has to be opened, to build its index of record keys or, if it should have none (`is_indexed`), to remove it. Looks only at the names of its files, which give the covered offsets. Ignores gaps so small that a scan is as fast.
+    /// Whether a closed partition has to be opened, to build its index of record keys or, if it
+    /// should have none (`is_indexed`), to remove it. Looks only at the names of its files, which
+    /// give the covered offsets. Ignores gaps so small that a scan is as fast.
     #[must_use]
     pub fn needs_key_indexing(
         &self,

@@ -5,12 +5,15 @@
 //! `log_start <= log_end` and `synced_end <= durable_end <= log_end`.
 //!
 //! Lock order:
-//! 1. `sync_lock`: held while syncing or while changing the set of files (retention, truncation, close). Code that locks several logs does so in the order of their keys.
+//! 1. `sync_lock`: held while syncing or while changing the set of files (retention, truncation,
+//!    close). Code that locks several logs does so in the order of their keys.
 //! 2. `writer`: the append lock, held for a write into the page cache, never for a sync.
 //! 3. The locks inside a segment and around the epochs and transactions, held for a few
 //!    instructions.
 //!
-//! Readers take neither of the first two, unless they have rebuilt a list of aborted transactions. They load the published list of segments, which is always replaced as a whole, and the end of a segment, which grows only after the bytes are in the file.
+//! Readers take neither of the first two, unless they have rebuilt a list of aborted transactions.
+//! They load the published list of segments, which is always replaced as a whole, and the end of a
+//! segment, which grows only after the bytes are in the file.
 //!
 //! The first failed write or sync fences all logs of the log directory. From then on nobody knows
 //! what is on the disk, so nothing is written and nothing is retried until the logs are opened
@@ -106,8 +109,8 @@ pub struct Log {
     pub(crate) segments: ArcSwap<Vec<Arc<Segment>>>,
     pub(crate) log_start: AtomicI64,
     pub(crate) log_end: AtomicI64,
-    /// The checksum of the active segment's index files together with [`HAS_INDEX_CHECKSUM`], or 0 if they are
-    /// not durable.
+    /// The checksum of the active segment's index files together with [`HAS_INDEX_CHECKSUM`], or 0
+    /// if they are not durable.
     pub(crate) index_checksum: AtomicU64,
     pub(crate) durable_end: AtomicI64,
     /// Everything before this offset is durable in its segment and no longer needs the journal.
@@ -125,8 +128,8 @@ pub struct Log {
     pub(crate) free_space: Option<Arc<FreeSpace>>,
     pub(crate) is_closed: AtomicBool,
     pub(crate) is_deleted: AtomicBool,
-    /// When the log was last used, in the log directory's time ([`FileHandleBudget::lru_clock`]). 0 if nobody has
-    /// used it since [`Log::check_and_reset_in_use`] was last called.
+    /// When the log was last used, in the log directory's time ([`FileHandleBudget::lru_clock`]). 0
+    /// if nobody has used it since [`Log::check_and_reset_in_use`] was last called.
     pub(crate) last_used: AtomicU64,
     pub(crate) handle_budget: Arc<FileHandleBudget>,
     pub(crate) listener: Mutex<Option<Weak<dyn DurableListener>>>,
@@ -137,15 +140,17 @@ pub struct Log {
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
     /// Reads report segments here when they find damage.
     pub(crate) suspect_segments: Option<Arc<SuspectSegments>>,
-    /// The quarantined ranges when the log last replayed its batches, at its opening or a truncation. Its producer and transaction
-    /// state may lack what the batches in those ranges say.
+    /// The quarantined ranges when the log last replayed its batches, at its opening or a
+    /// truncation. Its producer and transaction state may lack what the batches in those ranges
+    /// say.
     pub(crate) quarantine_at_replay: ArcSwapOption<Quarantine>,
     /// See [`Log::is_start_explicit`].
     pub(crate) is_start_explicit: AtomicBool,
 }
 
 impl LogWriter {
-    /// Makes `active_segment` the one that takes appends: another segment, or the same one with different content. Resets what was known about the previous one.
+    /// Makes `active_segment` the one that takes appends: another segment, or the same one with
+    /// different content. Resets what was known about the previous one.
     pub fn switch_segment(&mut self, active_segment: Arc<Segment>, file: Arc<dyn File>) {
         self.active_segment = active_segment;
         self.file = file;
@@ -202,7 +207,9 @@ impl Log {
         self.config.store(config.into());
     }
 
-    /// Whether the last append must be synced before it is acknowledged. This is always true with `durability=fsync`. It is true for a relaxed log if one of its limits on unsynced records is reached, so a loss of power never takes `flush.messages` acknowledged records from it.
+    /// Whether the last append must be synced before it is acknowledged. This is always true with
+    /// `durability=fsync`. It is true for a relaxed log if one of its limits on unsynced records is
+    /// reached, so a loss of power never takes `flush.messages` acknowledged records from it.
     #[must_use]
     pub fn requires_sync_before_ack(&self) -> bool {
         let config = self.config.load();
@@ -248,7 +255,8 @@ impl Log {
         self.size_of_segments(Offset::ZERO..first_retained.unwrap_or_default())
     }
 
-    /// The highest base offset from which the segments have at least `bytes` together. Retention by size would keep those. Zero if the whole log is smaller.
+    /// The highest base offset from which the segments have at least `bytes` together. Retention by
+    /// size would keep those. Zero if the whole log is smaller.
     #[must_use]
     pub fn start_offset_retaining(&self, bytes: u64) -> Offset {
         let mut size = 0;
@@ -296,7 +304,8 @@ impl Log {
         self.fatal_error.get()
     }
 
-    /// The oldest of the few batches that the log remembers of an idempotent producer. `None` if the producer is unknown, or has another epoch.
+    /// The oldest of the few batches that the log remembers of an idempotent producer. `None` if
+    /// the producer is unknown, or has another epoch.
     #[must_use]
     pub fn first_batch_of(
         &self,
@@ -312,7 +321,8 @@ impl Log {
         self.writer.lock().producers.entries()
     }
 
-    /// Whether a producer has ended a transaction, as far as the log remembers. If so, some offsets are markers.
+    /// Whether a producer has ended a transaction, as far as the log remembers. If so, some offsets
+    /// are markers.
     #[must_use]
     pub fn has_ended_transactions(&self) -> bool {
         self.transactions
@@ -390,12 +400,14 @@ impl Log {
         }
     }
 
-    /// Builds the log's entry for the catalogue, the file with the state of all partitions in the log directory. `clean_close` is `None` while the log is open.
+    /// Builds the log's entry for the catalogue, the file with the state of all partitions in the
+    /// log directory. `clean_close` is `None` while the log is open.
     pub(crate) fn catalogue_entry(&self, clean_close: Option<CleanClose>) -> CatalogueEntry {
         let packed = self.index_checksum.load(Ordering::Acquire);
         let index_checksum = (packed & HAS_INDEX_CHECKSUM != 0)
             .then(|| u32::try_from(packed & !HAS_INDEX_CHECKSUM).unwrap_or(0));
-        // Read the offsets before the epochs. Then the list contains the epochs of all records before the recovery point.
+        // Read the offsets before the epochs. Then the list contains the epochs of all records
+        // before the recovery point.
         let offsets = self.checkpoint_offsets();
         let epochs_valid_end = offsets.recovery_point;
         let epochs = Some(self.epochs.read().to_stored(epochs_valid_end));
@@ -416,7 +428,8 @@ impl Log {
             .store(pack_index_checksum(checksum), Ordering::Release);
     }
 
-    /// Whether the log must not be closed as idle: it was used since the last call, or has work to do such as retention. Resets the record of its last use.
+    /// Whether the log must not be closed as idle: it was used since the last call, or has work to
+    /// do such as retention. Resets the record of its last use.
     pub(crate) fn check_and_reset_in_use(&self) -> bool {
         let was_used = self.last_used.swap(0, Ordering::AcqRel) > 0;
         was_used
@@ -446,7 +459,8 @@ impl Log {
     /// anyone who opens the partition again immediately finds it gone.
     pub fn delete(&self) -> Result<(), LogError> {
         self.close_for_deletion();
-        // First, so that a replay of the write-ahead journal after a crash does not bring the partition back.
+        // First, so that a replay of the write-ahead journal after a crash does not bring the
+        // partition back.
         if let Some(journal_handle) = &self.journal {
             journal_handle.forget_segments_below(Offset::MAX)?;
         }
@@ -509,7 +523,9 @@ impl Log {
         Ok(())
     }
 
-    /// Passes `result` through. If it is an error, fences the log directory: the state of the disk is unknown, so nothing more is written to any of its logs. Only the first such error is kept and logged.
+    /// Passes `result` through. If it is an error, fences the log directory: the state of the disk
+    /// is unknown, so nothing more is written to any of its logs. Only the first such error is kept
+    /// and logged.
     pub(crate) fn fence_dir_on_error<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result
             && self.fatal_error.set(error.clone()).is_ok()
@@ -523,7 +539,9 @@ impl Log {
         result
     }
 
-    /// Passes `result` through. An error fences the log directory, which then takes no more writes, unless it is a full disk or too many open files. For operations that can be repeated as a whole later.
+    /// Passes `result` through. An error fences the log directory, which then takes no more writes,
+    /// unless it is a full disk or too many open files. For operations that can be repeated as a
+    /// whole later.
     pub(crate) fn fence_dir_unless_transient<T>(
         &self,
         result: Result<T, LogError>,
@@ -562,7 +580,8 @@ impl Log {
         }
     }
 
-    /// Makes the log start, the recovery point and the durable end durable, by committing them to the write-ahead journal.
+    /// Makes the log start, the recovery point and the durable end durable, by committing them to
+    /// the write-ahead journal.
     pub(crate) fn persist_checkpoint_offsets(&self) -> Result<(), LogError> {
         match &self.journal {
             Some(journal_handle) => self.fence_dir_unless_transient(
@@ -573,7 +592,8 @@ impl Log {
     }
 }
 
-/// Renames a partition directory to a unique name that ends with `-delete`, which marks it for deletion. Returns the new path.
+/// Renames a partition directory to a unique name that ends with `-delete`, which marks it for
+/// deletion. Returns the new path.
 pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogError> {
     let name = dir
         .file_name()

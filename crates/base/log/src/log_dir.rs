@@ -4,13 +4,17 @@
 //! directory, the journal, and the catalogue of partitions. A directory that does not belong to
 //! Walser is rejected before anything in it is changed.
 //!
-//! A partition has an open [`Log`] while it is in use. A log that was idle for a while is closed: only its entry in the catalogue remains, and the log is opened again on demand. A partition that was never written to has no directory.
+//! A partition has an open [`Log`] while it is in use. A log that was idle for a while is closed:
+//! only its entry in the catalogue remains, and the log is opened again on demand. A partition that
+//! was never written to has no directory.
 //!
 //! Checkpoints write the catalogue from the current state of the logs. A recovery point in the file
 //! is never above what was synced, because it is read after the log's sync, and a truncation
 //! records the lower one in the journal first.
 //!
-//! Lock order: `catalogue_checksum` (one writer of the catalogue), then `logs`. Never call a blocking method of a log while holding `logs`. A key in `in_transition` belongs to whoever put it there, and others wait for it.
+//! Lock order: `catalogue_checksum` (one writer of the catalogue), then `logs`. Never call a
+//! blocking method of a log while holding `logs`. A key in `in_transition` belongs to whoever put
+//! it there, and others wait for it.
 
 mod adopt;
 pub(crate) mod close;
@@ -56,11 +60,13 @@ use crate::names;
 use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
 
-/// When too many logs are open, the maximum divided by `EVICTION_DIVISOR` are closed at once, but at least `EVICTION_BATCH_MIN`. One sync serves all of them.
+/// When too many logs are open, the maximum divided by `EVICTION_DIVISOR` are closed at once, but
+/// at least `EVICTION_BATCH_MIN`. One sync serves all of them.
 const EVICTION_DIVISOR: usize = 16;
 const EVICTION_BATCH_MIN: usize = 64;
 
-/// The partitions of a log directory: the open logs with their topic names, and the catalogue for all others.
+/// The partitions of a log directory: the open logs with their topic names, and the catalogue for
+/// all others.
 #[derive(Debug, Default)]
 struct LogTable {
     open: BTreeMap<TopicIdPartition, (String, Arc<Log>)>,
@@ -91,7 +97,8 @@ pub struct LogDir {
     catalogue_checksum: Mutex<Option<Vec<u8>>>,
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
-    /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before it, and is held while the file is written.
+    /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before
+    /// it, and is held while the file is written.
     watermarks: Mutex<HighWatermarks>,
     watermarks_write_lock: Mutex<()>,
     free_space: Arc<FreeSpace>,
@@ -151,7 +158,9 @@ impl LogDir {
         self.fatal_error.get()
     }
 
-    /// Opens or creates the log of a partition, and recovers it if necessary. If the log is already open, returns it. If another topic's partition directory has the same name, moves that directory aside. Closes the least recently used logs if too many are open.
+    /// Opens or creates the log of a partition, and recovers it if necessary. If the log is already
+    /// open, returns it. If another topic's partition directory has the same name, moves that
+    /// directory aside. Closes the least recently used logs if too many are open.
     pub fn open_log(
         &self,
         topic: &str,
@@ -162,8 +171,9 @@ impl LogDir {
         let key: TopicIdPartition = (topic_id, partition);
         {
             let mut logs = self.logs.lock();
-            // While logs are being closed to free descriptors, wait before opening another. Otherwise other threads would use up all
-            // descriptors while one waits for the sync of the closing logs.
+            // While logs are being closed to free descriptors, wait before opening another.
+            // Otherwise other threads would use up all descriptors while one waits for the sync of
+            // the closing logs.
             let must_wait_for_descriptors = |logs: &LogTable| {
                 logs.closing_batches > 0
                     && self.has_too_many_open(logs)
@@ -182,7 +192,8 @@ impl LogDir {
                     log.touch();
                     return Ok(log.clone());
                 }
-                // The log was closed but is still listed as open. Move its state to the catalogue, and open it again from there.
+                // The log was closed but is still listed as open. Move its state to the catalogue,
+                // and open it again from there.
                 let log = log.clone();
                 logs.in_transition.insert(key);
                 drop(logs);
@@ -218,7 +229,9 @@ impl LogDir {
         logs.open.len() > self.handle_budget.open_logs_max(&*self.env.disk)
     }
 
-    /// Opens a partition's log with its `entry` from the catalogue, the stored state of all partitions. A new partition has none. If the directory belongs to another topic whose log is not open, moves it aside and starts an empty log.
+    /// Opens a partition's log with its `entry` from the catalogue, the stored state of all
+    /// partitions. A new partition has none. If the directory belongs to another topic whose log is
+    /// not open, moves it aside and starts an empty log.
     fn load_log(
         &self,
         topic: &str,
@@ -309,7 +322,9 @@ impl LogDir {
             .collect()
     }
 
-    /// Renames the directory of the partition `key` to end with `-stray`, so that another topic of the same name can use the name. Returns the new path. Nothing in it is deleted or read again.
+    /// Renames the directory of the partition `key` to end with `-stray`, so that another topic of
+    /// the same name can use the name. Returns the new path. Nothing in it is deleted or read
+    /// again.
     fn rename_as_stray(&self, dir: &Path, key: TopicIdPartition) -> Result<PathBuf, LogError> {
         let disk = &*self.env.disk;
         let name = dir
@@ -320,7 +335,8 @@ impl LogDir {
         let stray_dir = self
             .path
             .join(names::renamed_dir(&name, &unique, names::STRAY_DIR));
-        // First, so that a replay of the write-ahead journal after a crash does not create the directory again.
+        // First, so that a replay of the write-ahead journal after a crash does not create the
+        // directory again.
         self.journal.forget_segments(&[key], Offset::MAX)?;
         disk.rename(dir, &stray_dir)
             .map_err(|error| LogError::io(dir, "rename", error))?;
@@ -339,13 +355,15 @@ impl LogDir {
         self.journal.commit_time()
     }
 
-    /// The first step of a commit, so that tests can have several in flight. Returns `None` if none can begin now.
+    /// The first step of a commit, so that tests can have several in flight. Returns `None` if none
+    /// can begin now.
     #[cfg(feature = "test-support")]
     pub fn begin_commit(&self) -> Result<Option<crate::journal::group::JournalCommit>, LogError> {
         self.journal.begin_commit()
     }
 
-    /// For tests: writes and syncs the journal entry of a commit, and raises the durable ends of all logs as far as that allows.
+    /// For tests: writes and syncs the journal entry of a commit, and raises the durable ends of
+    /// all logs as far as that allows.
     #[cfg(feature = "test-support")]
     pub fn finish_commit(
         &self,
@@ -392,7 +410,8 @@ impl LogDir {
         self.catalogue_len.load(Ordering::Relaxed)
     }
 
-    /// Removes closed logs from the table of open logs, and stores their state in the in-memory catalogue, from which they are opened again. Deleted logs get no entry.
+    /// Removes closed logs from the table of open logs, and stores their state in the in-memory
+    /// catalogue, from which they are opened again. Deleted logs get no entry.
     fn move_to_catalogue(&self, closed_logs: &[(TopicIdPartition, Arc<Log>)]) {
         // This may read from the disk, so it comes before the lock.
         let clean_closes: Vec<Option<CleanClose>> = closed_logs
@@ -410,12 +429,16 @@ impl LogDir {
         }
     }
 
-    /// Fails if an earlier I/O error has fenced the log directory, because nobody knows what is on the disk.
+    /// Fails if an earlier I/O error has fenced the log directory, because nobody knows what is on
+    /// the disk.
     fn ensure_not_fenced(&self) -> Result<(), LogError> {
         error::ensure_not_fenced(&self.fatal_error)
     }
 
-    /// Replaces the catalogue, the file with the state of every partition, unless it is already up to date. It covers the checkpoint offsets in all write-ahead journal entries before `next_sequence`. `entries` says whether their records are still needed. The journal may then reuse the files of entries that are not.
+    /// Replaces the catalogue, the file with the state of every partition, unless it is already up
+    /// to date. It covers the checkpoint offsets in all write-ahead journal entries before
+    /// `next_sequence`. `entries` says whether their records are still needed. The journal may then
+    /// reuse the files of entries that are not.
     fn write_catalogue(&self, next_sequence: u64, entries: JournalEntries) -> Result<(), LogError> {
         self.ensure_not_fenced()?;
         let mut stored_checksum = self.catalogue_checksum.lock();
@@ -465,8 +488,8 @@ fn catalogue_checksum_of(file: &[u8]) -> Option<Vec<u8>> {
     file.get(..8).map(<[u8]>::to_vec)
 }
 
-/// The partitions whose records are only in the journal, because the disk was full at the start. Locked while the records are copied
-/// into the segments. Lock this before `logs`.
+/// The partitions whose records are only in the journal, because the disk was full at the start.
+/// Locked while the records are copied into the segments. Lock this before `logs`.
 #[derive(Debug, Default)]
 struct UnwrittenPartitions {
     pub partitions: BTreeSet<TopicIdPartition>,
@@ -502,7 +525,9 @@ impl LogDir {
             .unwrap_or_default()
     }
 
-    /// Applies `update` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait meanwhile, so a value that `update` reads never replaces a newer one.
+    /// Applies `update` to the saved high watermarks, and writes the file durably if they differ
+    /// afterwards. Other callers wait meanwhile, so a value that `update` reads never replaces a
+    /// newer one.
     pub fn save_high_watermarks(
         &self,
         update: impl FnOnce(&mut HighWatermarks),

@@ -14,7 +14,8 @@ use crate::producers::known_epoch;
 use crate::section::UncompressedRecords;
 use crate::segment::{MaxTimestamp, Segment};
 
-/// The size of the first read of a search, which covers an interval of the time index. Later reads double it.
+/// The size of the first read of a search, which covers an interval of the time index. Later reads
+/// double it.
 const FIRST_READ_BYTES: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 1 << 20;
 
@@ -30,7 +31,8 @@ pub struct TimestampAndOffset {
 }
 
 impl Log {
-    /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Damaged (quarantined) offsets are no gap. May wait for the disk.
+    /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Damaged
+    /// (quarantined) offsets are no gap. May wait for the disk.
     pub fn is_in_gap(&self, offset: Offset) -> Result<bool, LogError> {
         let segments = self.segments.load_full();
         let segment = segments
@@ -52,7 +54,9 @@ impl Log {
         Ok(next_header.is_some_and(|header| header.base_offset > offset))
     }
 
-    /// Finds the first record before the offset `end` with a timestamp of at least `min_timestamp`, as for ListOffsets. If a damaged (quarantined) range may have it, finds the start of that range, so that no consumer skips it unnoticed.
+    /// Finds the first record before the offset `end` with a timestamp of at least `min_timestamp`,
+    /// as for ListOffsets. If a damaged (quarantined) range may have it, finds the start of that
+    /// range, so that no consumer skips it unnoticed.
     pub fn offset_for_time(
         &self,
         min_timestamp: Timestamp,
@@ -88,7 +92,8 @@ impl Log {
         Ok(None)
     }
 
-    /// Finds the record before the offset `end` with the highest timestamp, as for ListOffsets. If there are several, returns the first.
+    /// Finds the record before the offset `end` with the highest timestamp, as for ListOffsets. If
+    /// there are several, returns the first.
     pub fn max_timestamp(&self, end: Offset) -> Result<Option<TimestampAndOffset>, LogError> {
         let end = end.min(self.log_end());
         let log_start = self.log_start();
@@ -137,8 +142,9 @@ impl Log {
         )
     }
 
-    /// Finds the highest timestamp among the segment's records from `log_start` on, in batches that end before `end`. Reads the batch
-    /// headers, and the records only of a batch in which the log starts.
+    /// Finds the highest timestamp among the segment's records from `log_start` on, in batches that
+    /// end before `end`. Reads the batch headers, and the records only of a batch in which the log
+    /// starts.
     fn max_timestamp_between(
         &self,
         segment: &Segment,
@@ -187,7 +193,9 @@ impl Log {
         Ok(best)
     }
 
-    /// Finds the first record of a segment in `log_start..end` whose timestamp passes `is_match`, looking only into batches that pass `batch_may_match`. The time index tells where to start for `min_timestamp`. A damaged range counts as a match with that timestamp.
+    /// Finds the first record of a segment in `log_start..end` whose timestamp passes `is_match`,
+    /// looking only into batches that pass `batch_may_match`. The time index tells where to start
+    /// for `min_timestamp`. A damaged range counts as a match with that timestamp.
     fn find_in_segment(
         &self,
         segment: &Segment,
@@ -207,7 +215,10 @@ impl Log {
         }))
     }
 
-    /// Finds the first record whose timestamp passes `matches_timestamp`, from `offsets.start` on, in the segment's batches that begin before `offsets.end` and pass `batch_may_match`. Reads in growing steps. A damaged (quarantined) range counts as a match without a timestamp, so that no consumer skips it unnoticed.
+    /// Finds the first record whose timestamp passes `matches_timestamp`, from `offsets.start` on,
+    /// in the segment's batches that begin before `offsets.end` and pass `batch_may_match`. Reads
+    /// in growing steps. A damaged (quarantined) range counts as a match without a timestamp, so
+    /// that no consumer skips it unnoticed.
     fn find_in_range(
         &self,
         segment: &Segment,

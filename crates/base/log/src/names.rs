@@ -51,7 +51,8 @@ pub fn segment_file(base_offset: Offset, extension: &str) -> String {
     format!("{:020}.{extension}", base_offset.0)
 }
 
-/// Parses the name of a segment's file into its base offset, which has 20 digits, and its extension.
+/// Parses the name of a segment's file into its base offset, which has 20 digits, and its
+/// extension.
 #[must_use]
 pub fn parse_segment_file(name: &str) -> Option<(Offset, &str)> {
     let (digits, extension) = name.split_once('.')?;
@@ -91,7 +92,8 @@ pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{topic}-{partition}")
 }
 
-/// Parses the name of a partition directory, `TOPIC-PARTITION`, into topic and partition index. `None` for any other name, including that of a deleted partition.
+/// Parses the name of a partition directory, `TOPIC-PARTITION`, into topic and partition index.
+/// `None` for any other name, including that of a deleted partition.
 #[must_use]
 pub fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
     if name.ends_with(DELETED_DIR) {
@@ -144,7 +146,8 @@ fn base64_char(bits: u128) -> char {
         .map_or('A', |&byte| char::from(byte))
 }
 
-/// Parses an id in Kafka's text form: 22 characters of URL-safe base64 without padding. The last character holds only 2 bits, and its other 4 must be zero.
+/// Parses an id in Kafka's text form: 22 characters of URL-safe base64 without padding. The last
+/// character holds only 2 bits, and its other 4 must be zero.
 #[must_use]
 pub fn parse_id(text: &str) -> Option<Uuid> {
     let bytes = text.as_bytes();

@@ -21,7 +21,8 @@ const PAGES_SKIPPED: usize = 7;
 /// The largest single read from the disk. The commits of producers queue behind it.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Whether the `len` bytes at `position` seem to be in the page cache, judging by one non-blocking read in every 64 KiB. Errors, such as the end of the file, are left to the actual read.
+/// Whether the `len` bytes at `position` seem to be in the page cache, judging by one non-blocking
+/// read in every 64 KiB. Errors, such as the end of the file, are left to the actual read.
 pub(crate) fn is_cached(file: &dyn File, position: u64, len: usize) -> bool {
     let is_miss = |probe_position| {
         let result = file.read_in_memory_at(&mut [0], probe_position);
@@ -30,7 +31,9 @@ pub(crate) fn is_cached(file: &dyn File, position: u64, len: usize) -> bool {
     !probe_positions(position, len).any(is_miss)
 }
 
-/// The positions at which to probe whether `len` bytes at `position` are in the page cache: one in each stride. Each call picks other pages, because the kernel counts a probe as a use and would otherwise keep only those.
+/// The positions at which to probe whether `len` bytes at `position` are in the page cache: one in
+/// each stride. Each call picks other pages, because the kernel counts a probe as a use and would
+/// otherwise keep only those.
 fn probe_positions(position: u64, len: usize) -> impl Iterator<Item = u64> {
     static CALL_COUNT: AtomicUsize = AtomicUsize::new(0);
     let call_index = CALL_COUNT.fetch_add(1, Ordering::Relaxed);
@@ -50,7 +53,8 @@ fn probe_positions(position: u64, len: usize) -> impl Iterator<Item = u64> {
 /// Reads `len` bytes at `position` past the page cache. This is for readers that read a lot and
 /// only once: they would push out data that others read repeatedly.
 pub(crate) fn read_uncached(file: &dyn File, position: u64, len: usize) -> io::Result<Bytes> {
-    // Direct I/O reads whole, aligned pages, including some bytes before and after the requested ones.
+    // Direct I/O reads whole, aligned pages, including some bytes before and after the requested
+    // ones.
     let leading_bytes = usize::try_from(position % PAGE_BYTES as u64).unwrap_or(0);
     let aligned_len = (leading_bytes + len).next_multiple_of(PAGE_BYTES);
     let mut memory = vec![0; PAGE_BYTES + aligned_len];

@@ -1,7 +1,9 @@
 //! The state of idempotent and transactional producers: the epoch, the last five batches and the
 //! open transaction of each.
 //!
-//! A repeated batch is recognized by its sequence numbers and gets the offsets of the first attempt. The state depends only on the batches in the log, so recovery replays them on top of the last snapshot. Only a snapshot knows the producers of deleted batches; see [`inheritance`].
+//! A repeated batch is recognized by its sequence numbers and gets the offsets of the first
+//! attempt. The state depends only on the batches in the log, so recovery replays them on top of
+//! the last snapshot. Only a snapshot knows the producers of deleted batches; see [`inheritance`].
 //!
 //! The snapshot file has Kafka's format, version 1, which holds the last batch of each producer.
 //! Our file adds the four batches before it at the end, where Kafka does not read. So a clean
@@ -27,7 +29,8 @@ use crate::validate::AppendOrigin;
 /// Number of batches remembered per producer. A producer may have this many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
-/// Batches with an idempotency key that a partition recognizes. Each takes the memory of one producer.
+/// Batches with an idempotency key that a partition recognizes. Each takes the memory of one
+/// producer.
 pub const IDEMPOTENCY_KEYS_MAX: usize = 20_000;
 
 /// A remembered batch.
@@ -91,7 +94,8 @@ struct ProducerState {
     last_seen_ms: i64,
     coordinator_epoch: Option<i32>,
     txn_start: Option<Offset>,
-    /// When its last end marker was written, in the time of [`VerificationGuard`]. 0 if there was none.
+    /// When its last end marker was written, in the time of [`VerificationGuard`]. 0 if there was
+    /// none.
     last_marker_tick: u64,
 }
 
@@ -112,14 +116,18 @@ pub struct ProducerStates {
     /// The producer ids that stand for idempotency keys, the oldest first.
     idempotency_key_ids: VecDeque<ProducerId>,
     by_id: BTreeMap<ProducerId, ProducerState>,
-    /// When the table was last rebuilt, in the time of [`VerificationGuard`]. Earlier verifications are invalid.
+    /// When the table was last rebuilt, in the time of [`VerificationGuard`]. Earlier verifications
+    /// are invalid.
     rebuilt_tick: u64,
     /// The highest [`LeaderEpoch::era`] so far.
     era: i16,
 }
 
 impl ProducerStates {
-    /// Forgets the producers of earlier *eras* if `epoch` begins a new one. The era is the upper bits of a leader epoch, and rises when a mirror of another cluster is promoted. This cluster may then give out the same producer ids. Keeps the broker's own reserved ids, which are random, and producers with an open transaction.
+    /// Forgets the producers of earlier *eras* if `epoch` begins a new one. The era is the upper
+    /// bits of a leader epoch, and rises when a mirror of another cluster is promoted. This cluster
+    /// may then give out the same producer ids. Keeps the broker's own reserved ids, which are
+    /// random, and producers with an open transaction.
     #[inline]
     pub(crate) fn enter_era(&mut self, epoch: LeaderEpoch) {
         if epoch.era() > self.era {
@@ -137,7 +145,9 @@ impl ProducerStates {
                 .is_none()
     }
 
-    /// Checks a data batch against its producer's state, without changing that: its producer epoch, its transaction and, for a client, its sequence numbers. Recognizes a retry of one of the last five batches as a duplicate.
+    /// Checks a data batch against its producer's state, without changing that: its producer epoch,
+    /// its transaction and, for a client, its sequence numbers. Recognizes a retry of one of the
+    /// last five batches as a duplicate.
     pub(crate) fn check_batch(
         &self,
         header: &BatchHeader,
@@ -207,7 +217,9 @@ impl ProducerStates {
         }
     }
 
-    /// Updates the producer's state with a batch that has been given its offset. `marker` is its content if it is a transaction marker that compaction has not emptied. Returns the transaction that the batch began or ended, if any.
+    /// Updates the producer's state with a batch that has been given its offset. `marker` is its
+    /// content if it is a transaction marker that compaction has not emptied. Returns the
+    /// transaction that the batch began or ended, if any.
     pub(crate) fn apply_batch(
         &mut self,
         header: &BatchHeader,
@@ -260,7 +272,8 @@ impl ProducerStates {
         begins_transaction.then_some(TransactionChange::Began(header.base_offset, producer_id))
     }
 
-    /// Removes producers that have written nothing for `expiration_ms` and have no open transaction.
+    /// Removes producers that have written nothing for `expiration_ms` and have no open
+    /// transaction.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) {
         let idle_ms_max = i64::try_from(expiration_ms).unwrap_or(i64::MAX);
         self.by_id.retain(|_, producer| {
@@ -271,7 +284,9 @@ impl ProducerStates {
             .retain(|id| self.by_id.contains_key(id));
     }
 
-    /// Remembers the producer id that stands for a new idempotency key, with which the broker deduplicates one batch. At the limit, first forgets the oldest key's producer, unless it has an open transaction.
+    /// Remembers the producer id that stands for a new idempotency key, with which the broker
+    /// deduplicates one batch. At the limit, first forgets the oldest key's producer, unless it has
+    /// an open transaction.
     #[cold]
     fn track_idempotency_key(&mut self, id: ProducerId) {
         if self.idempotency_key_ids.len() >= IDEMPOTENCY_KEYS_MAX {
@@ -309,7 +324,8 @@ impl ProducerStates {
             .and_then(|producer| Some((producer.epoch, producer.txn_start?)))
     }
 
-    /// The oldest of the few batches that are remembered of a producer. `None` if it is unknown, or has another epoch.
+    /// The oldest of the few batches that are remembered of a producer. `None` if it is unknown, or
+    /// has another epoch.
     pub(crate) fn first_batch_of(
         &self,
         id: ProducerId,
@@ -331,7 +347,9 @@ impl ProducerStates {
             .flat_map(|producer| producer.batches.iter().copied())
     }
 
-    /// The epoch of every producer, and the last offset of its last data batch if there is one, whose header compaction has to retain. A batch from `committed_end` on may still be truncated, so it counts only if no earlier one is remembered.
+    /// The epoch of every producer, and the last offset of its last data batch if there is one,
+    /// whose header compaction has to retain. A batch from `committed_end` on may still be
+    /// truncated, so it counts only if no earlier one is remembered.
     pub(crate) fn last_batch_by_producer(
         &self,
         committed_end: Offset,
@@ -378,7 +396,8 @@ impl ProducerStates {
             .any(|producer| producer.coordinator_epoch.is_some())
     }
 
-    /// Whether the broker has begun or ended a transaction of its own, which it does under a reserved producer id for clients of other protocols.
+    /// Whether the broker has begun or ended a transaction of its own, which it does under a
+    /// reserved producer id for clients of other protocols.
     pub(crate) fn has_internal_transactions(&self) -> bool {
         let mut reserved = self.by_id.iter().filter(|(id, _)| id.is_reserved());
         reserved.any(|(_, producer)| {
@@ -393,7 +412,9 @@ impl ProducerStates {
             .filter_map(|(id, producer)| Some((producer.txn_start?, *id)))
     }
 
-    /// Encodes Kafka's producer snapshot file, version 1, with two additions. An entry with a special id has the *era*, which rises when a mirror of another cluster is promoted. The earlier batches of each producer follow where Kafka does not read.
+    /// Encodes Kafka's producer snapshot file, version 1, with two additions. An entry with a
+    /// special id has the *era*, which rises when a mirror of another cluster is promoted. The
+    /// earlier batches of each producer follow where Kafka does not read.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(4 + self.by_id.len() * ENTRY_LEN);
@@ -451,7 +472,9 @@ impl ProducerStates {
         file
     }
 
-    /// Appends to a producer snapshot the batches before each producer's last one. Kafka's format has only the last, but five can be in flight and must be recognized as duplicates after a restart. Appends nothing if there are none.
+    /// Appends to a producer snapshot the batches before each producer's last one. Kafka's format
+    /// has only the last, but five can be in flight and must be recognized as duplicates after a
+    /// restart. Appends nothing if there are none.
     fn encode_earlier_batches(&self, body: &mut Vec<u8>) {
         let producers = self
             .by_id
@@ -476,7 +499,8 @@ impl ProducerStates {
         }
     }
 
-    /// Parses a producer snapshot file in Kafka's format, with Walser's additions. For their expiry, all producers count as last seen at `now_ms`.
+    /// Parses a producer snapshot file in Kafka's format, with Walser's additions. For their
+    /// expiry, all producers count as last seen at `now_ms`.
     pub fn decode(file: &[u8], now_ms: i64) -> Result<ProducerStates, SnapshotError> {
         let mut input = file;
         let version = i16::from_be_bytes(take_bytes(&mut input)?);
@@ -524,11 +548,13 @@ impl ProducerStates {
             by_id.insert(id, producer);
         }
 
-        // A special entry has the era, which rises when a mirror of another cluster is promoted, in place of its epoch.
+        // A special entry has the era, which rises when a mirror of another cluster is promoted, in
+        // place of its epoch.
         let era = by_id
             .remove(&ERA_ENTRY_ID)
             .map_or(0, |era_entry| era_entry.epoch.0.max(0));
-        // The ids that stand for idempotency keys are evicted oldest first, so their order is restored from their offsets.
+        // The ids that stand for idempotency keys are evicted oldest first, so their order is
+        // restored from their offsets.
         let mut idempotency_key_ids: Vec<_> = by_id
             .keys()
             .copied()
@@ -552,7 +578,8 @@ impl ProducerStates {
         Ok(producers)
     }
 
-    /// Decodes Walser's addition to a producer snapshot, which follows Kafka's entries, and adds each producer's earlier batches before its last one.
+    /// Decodes Walser's addition to a producer snapshot, which follows Kafka's entries, and adds
+    /// each producer's earlier batches before its last one.
     fn decode_earlier_batches(&mut self, mut input: &[u8]) -> Result<(), SnapshotError> {
         if u32::from_be_bytes(take_bytes(&mut input)?) != EARLIER_BATCHES_MAGIC {
             return Err(SnapshotError::TrailingBytes);

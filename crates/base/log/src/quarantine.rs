@@ -3,8 +3,9 @@
 //! A range extends from the end of the last valid batch before the damage to the start of the first
 //! valid batch after it, in positions and in offsets. It has bytes but no offsets if something was
 //! written between two batches. It has offsets but no bytes if records are missing. A range is
-//! never served or truncated, and only a repair overwrites it. The records before and after it are read, compacted
-//! segment by segment, and deleted as usual. A range disappears together with its segment.
+//! never served or truncated, and only a repair overwrites it. The records before and after it are
+//! read, compacted segment by segment, and deleted as usual. A range disappears together with its
+//! segment.
 //!
 //! On disk: `quarantine` in the partition directory, a text file with a checksum. It is replaced as
 //! a whole and synced before a new range takes effect. A log without damage has no such file. If
@@ -79,7 +80,8 @@ impl Quarantine {
         starts.filter(|start| *start > offset).min()
     }
 
-    /// The damaged or missing parts of the file of the segment with this base offset, which reads skip. `None` if it has none.
+    /// The damaged or missing parts of the file of the segment with this base offset, which reads
+    /// skip. `None` if it has none.
     pub fn damaged_regions(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
         let segment_ranges = self
             .ranges
@@ -94,7 +96,8 @@ impl Quarantine {
         (!regions.is_empty()).then_some(regions)
     }
 
-    /// Adds a damaged range, merged with the ranges of its segment that it overlaps, and returns the result. Returns `None` if an existing range already covers it.
+    /// Adds a damaged range, merged with the ranges of its segment that it overlaps, and returns
+    /// the result. Returns `None` if an existing range already covers it.
     pub fn add(&mut self, new_range: &DamagedRange) -> Option<&DamagedRange> {
         let covers = |existing: &DamagedRange| {
             existing.segment_base_offset == new_range.segment_base_offset
@@ -109,7 +112,8 @@ impl Quarantine {
 
         let mut merged = new_range.clone();
         self.ranges.retain(|existing| {
-            // A range of missing records has no bytes. It counts as one byte long, so that it can overlap.
+            // A range of missing records has no bytes. It counts as one byte long, so that it can
+            // overlap.
             let is_disjoint = existing.segment_base_offset != merged.segment_base_offset
                 || existing.position >= merged.end_position.max(merged.position + 1)
                 || existing.end_position.max(existing.position + 1) <= merged.position;
@@ -143,7 +147,8 @@ impl Quarantine {
         self.ranges.len() != len_before
     }
 
-    /// Formats the `quarantine` file, which lists a partition's damaged ranges: the version 0, a count, a line for each range, and a checksum.
+    /// Formats the `quarantine` file, which lists a partition's damaged ranges: the version 0, a
+    /// count, a line for each range, and a checksum.
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.ranges.len());
         for range in &self.ranges {
@@ -169,7 +174,8 @@ impl Quarantine {
         text
     }
 
-    /// Parses the `quarantine` file, which lists a partition's damaged ranges. Returns `None` if the file itself is damaged.
+    /// Parses the `quarantine` file, which lists a partition's damaged ranges. Returns `None` if
+    /// the file itself is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Quarantine> {
         let text = std::str::from_utf8(bytes).ok()?;
         let (checksummed_text, checksum_line) = text.strip_suffix('\n')?.rsplit_once('\n')?;
@@ -191,7 +197,8 @@ impl Quarantine {
         (ranges.len() == count).then_some(Quarantine { ranges })
     }
 
-    /// Reads the list of damaged ranges in a partition directory. The result is empty if there is no file, and `None` if the file itself is damaged.
+    /// Reads the list of damaged ranges in a partition directory. The result is empty if there is
+    /// no file, and `None` if the file itself is damaged.
     pub fn read(env: &Env, dir: &Path) -> Result<Option<Quarantine>, LogError> {
         let path = dir.join(names::QUARANTINE);
         match env.disk.read(&path, FILE_BYTES_MAX) {
@@ -203,7 +210,8 @@ impl Quarantine {
         }
     }
 
-    /// Durably replaces the list of damaged ranges in a partition directory, or removes the file if the list is empty.
+    /// Durably replaces the list of damaged ranges in a partition directory, or removes the file if
+    /// the list is empty.
     pub fn write(&self, env: &Env, dir: &Path) -> Result<(), LogError> {
         let path = dir.join(names::QUARANTINE);
         if self.is_empty() {

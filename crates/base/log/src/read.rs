@@ -2,9 +2,13 @@
 //!
 //! Invariant: no read returns a byte that is unverified since it last came from the disk. Fresh
 //! batches ([`crate::fresh`]) may be returned as a region of their file. All others are loaded and
-//! verified ([`crate::validate_replicated_batches`]). A read ends before damage, and fails only if it begins with it.
+//! verified ([`crate::validate_replicated_batches`]). A read ends before damage, and fails only if
+//! it begins with it.
 //!
-//! A [`LogSlice`] holds whole batches. It starts with the batch that contains the requested offset, so its first record may be an earlier one, and it ends before the requested end. Reads never take the append lock. A caller that must not wait for the disk can restrict a read to what is in memory, and learns if that is not enough.
+//! A [`LogSlice`] holds whole batches. It starts with the batch that contains the requested offset,
+//! so its first record may be an earlier one, and it ends before the requested end. Reads never
+//! take the append lock. A caller that must not wait for the disk can restrict a read to what is in
+//! memory, and learns if that is not enough.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,7 +53,9 @@ struct ReadLimits {
 }
 
 impl Log {
-    /// Loads whole batches from the one that contains `from` up to `end` (exclusive), at most `bytes_max` bytes. The first batch is returned even if it is larger. May return fewer batches than fit.
+    /// Loads whole batches from the one that contains `from` up to `end` (exclusive), at most
+    /// `bytes_max` bytes. The first batch is returned even if it is larger. May return fewer
+    /// batches than fit.
     ///
     /// Verifies all batches, even those that were just written, which costs little beside the copy.
     pub fn read(&self, from: Offset, end: Offset, bytes_max: usize) -> Result<LogSlice, ReadError> {
@@ -76,7 +82,10 @@ impl Log {
         self.read_with_limits(from, limits)
     }
 
-    /// Reads whole batches in `offsets` for a fetch. `size` has the byte limit, and whether the first batch may exceed it. Leaves batches that were just written in their file for `sendfile`, and loads and verifies the others. Returns `None` if it would have to wait for the disk and must not.
+    /// Reads whole batches in `offsets` for a fetch. `size` has the byte limit, and whether the
+    /// first batch may exceed it. Leaves batches that were just written in their file for
+    /// `sendfile`, and loads and verifies the others. Returns `None` if it would have to wait for
+    /// the disk and must not.
     pub fn try_read(
         &self,
         offsets: Range<Offset>,
@@ -100,7 +109,9 @@ impl Log {
         }
     }
 
-    /// Checks that the offset `from` is in the log and not in a damaged (quarantined) range, then reads within `limits`, at most up to the next such range. Tries again if the read failed while the segments were replaced.
+    /// Checks that the offset `from` is in the log and not in a damaged (quarantined) range, then
+    /// reads within `limits`, at most up to the next such range. Tries again if the read failed
+    /// while the segments were replaced.
     fn read_with_limits(&self, from: Offset, limits: ReadLimits) -> Result<LogSlice, ReadError> {
         // Load the end before the list of segments, so that the list covers everything up to the
         // end.
@@ -125,7 +136,8 @@ impl Log {
         };
         loop {
             let segments = self.segments.load();
-            // Retention raises the start before it drops segments. A list without `from` would look like a gap.
+            // Retention raises the start before it drops segments. A list without `from` would look
+            // like a gap.
             let log_start = self.log_start();
             if from < log_start {
                 return Err(ReadError::OutOfRange {
@@ -146,7 +158,8 @@ impl Log {
         }
     }
 
-    /// Reads batches from the offset `from` on, segment by segment, until a limit is reached. Damage after the first batches only ends the read.
+    /// Reads batches from the offset `from` on, segment by segment, until a limit is reached.
+    /// Damage after the first batches only ends the read.
     fn read_segments(
         &self,
         segments: &[Arc<Segment>],
@@ -215,7 +228,8 @@ impl Log {
         ReadError::Storage(error)
     }
 
-    /// Reads batches of one segment from the offset `from` on. Returns them, and whether they reach the end of the segment. Returns `None` if the segment has nothing at or after `from`.
+    /// Reads batches of one segment from the offset `from` on. Returns them, and whether they reach
+    /// the end of the segment. Returns `None` if the segment has nothing at or after `from`.
     fn read_segment(
         &self,
         segment: &Segment,
@@ -273,7 +287,9 @@ impl Log {
         Ok(Some((slice, reached_segment_end)))
     }
 
-    /// Returns the batches from `first_batch` on as a region of `file`, for `sendfile`. That is only allowed while they are *fresh*: just written by this process, and never evicted from the page cache. `None` if they have to be loaded and verified instead.
+    /// Returns the batches from `first_batch` on as a region of `file`, for `sendfile`. That is
+    /// only allowed while they are *fresh*: just written by this process, and never evicted from
+    /// the page cache. `None` if they have to be loaded and verified instead.
     fn read_zero_copy(
         &self,
         view: SegmentView<'_>,
@@ -303,7 +319,8 @@ impl Log {
             return Ok(Some(LogSlice::empty(start.offset)));
         }
 
-        // A region that is used after it has ceased to be fresh verifies itself, and knows only one leader epoch.
+        // A region that is used after it has ceased to be fresh verifies itself, and knows only one
+        // leader epoch.
         let epoch = self.epoch_for_offset(start.offset);
         if epoch != self.epoch_for_offset(read_end.next_offset - 1) {
             return Ok(None);
@@ -328,7 +345,8 @@ impl Log {
         }))
     }
 
-    /// Loads the batches from `first_batch` on into memory and verifies them, up to the first damaged one. Limits the memory of the whole read, but allows one larger batch.
+    /// Loads the batches from `first_batch` on into memory and verifies them, up to the first
+    /// damaged one. Limits the memory of the whole read, but allows one larger batch.
     fn read_verified(
         &self,
         view: SegmentView<'_>,
@@ -378,7 +396,9 @@ impl Log {
         Ok(located.map(|batch| (batch.position, batch.header.base_offset)))
     }
 
-    /// Finds the first batch of the segment whose last offset is not below `from`, with the help of the offset index. Also returns where the previous batch ends, so that the caller can check a gap. `None` if there is no such batch.
+    /// Finds the first batch of the segment whose last offset is not below `from`, with the help of
+    /// the offset index. Also returns where the previous batch ends, so that the caller can check a
+    /// gap. `None` if there is no such batch.
     fn locate_batch(
         &self,
         segment: &Segment,
@@ -430,7 +450,9 @@ impl Log {
         Ok(None)
     }
 
-    /// Finds the position and offset at which a read that starts at `position` ends: before the first batch that reaches the end offset or exceeds the byte limit. Uses the offset index to skip most headers.
+    /// Finds the position and offset at which a read that starts at `position` ends: before the
+    /// first batch that reaches the end offset or exceeds the byte limit. Uses the offset index to
+    /// skip most headers.
     fn find_read_end(
         &self,
         view: SegmentView<'_>,
@@ -453,7 +475,8 @@ impl Log {
         let position_limit = u32::try_from(bytes_max)
             .unwrap_or(u32::MAX)
             .saturating_add(position);
-        // The rest of the segment fits. That shortcut is wrong for a damaged segment, whose end may include damage after its last batch.
+        // The rest of the segment fits. That shortcut is wrong for a damaged segment, whose end may
+        // include damage after its last batch.
         if segment_end.next_offset <= end_offset
             && segment_end.size <= position_limit
             && !segment.has_damage()
@@ -500,8 +523,8 @@ impl Log {
         }
 
         if read_end.next_offset == segment.base_offset && read_end.size > position {
-            // The walk stopped at the index entry itself. There is nothing between the previous batch
-            // and the one there.
+            // The walk stopped at the index entry itself. There is nothing between the previous
+            // batch and the one there.
             read_end.next_offset = self
                 .base_offset_at(segment, file, read_end.size, segment_end)?
                 .min(end_offset);
@@ -509,7 +532,8 @@ impl Log {
         Ok(read_end)
     }
 
-    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them, or fails if the read must not wait.
+    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them, or fails if
+    /// the read must not wait.
     pub(crate) fn with_index<T>(
         &self,
         segment: &Segment,
@@ -524,7 +548,8 @@ impl Log {
         }
     }
 
-    /// The base offset of the batch at `position`, or the end offset of the segment if there is none.
+    /// The base offset of the batch at `position`, or the end offset of the segment if there is
+    /// none.
     fn base_offset_at(
         &self,
         segment: &Segment,

@@ -79,7 +79,8 @@ pub(crate) struct OpenState {
 }
 
 impl Log {
-    /// Opens or creates a log on its own, outside of a log directory. Recovers it unless it was closed cleanly (`is_clean`). Everything before `recovery_point` is known to be durable.
+    /// Opens or creates a log on its own, outside of a log directory. Recovers it unless it was
+    /// closed cleanly (`is_clean`). Everything before `recovery_point` is known to be durable.
     pub fn open(
         env: &Env,
         dir: &Path,
@@ -101,7 +102,10 @@ impl Log {
         Log::open_with(env, dir, topic_id, Arc::new(config), state)
     }
 
-    /// Opens or creates the log in `dir`, and recovers it unless `state` shows a clean close. Finishes interrupted operations, checks the segments after the recovery point, truncates a torn tail, quarantines damage in durable records, and restores leader epochs, producers and transactions.
+    /// Opens or creates the log in `dir`, and recovers it unless `state` shows a clean close.
+    /// Finishes interrupted operations, checks the segments after the recovery point, truncates a
+    /// torn tail, quarantines damage in durable records, and restores leader epochs, producers and
+    /// transactions.
     pub(crate) fn open_with(
         env: &Env,
         dir: &Path,
@@ -196,7 +200,8 @@ impl Log {
         let (producers, transactions) = loop {
             match recovery.load_producers(&segments, log_start, log_end) {
                 Err(LogError::Damaged { path, .. })
-                    // Rebuilding the producer state reads batches that were trusted so far. After new damage is quarantined, try again without it.
+                    // Rebuilding the producer state reads batches that were trusted so far. After
+                    // new damage is quarantined, try again without it.
                     if recovery.quarantine_new_damage(&segments, &path)? =>
                 {
                     recovery.save_quarantine(&segments, log_start, log_end)?;
@@ -246,7 +251,8 @@ impl Log {
             first_timestamp,
             opened_ms: env.clock.wall_ms(),
         };
-        // Records that came from the write-ahead journal are durable there, and a checkpoint will sync them. Only other recovered records need a sync now.
+        // Records that came from the write-ahead journal are durable there, and a checkpoint will
+        // sync them. Only other recovered records need a sync now.
         let needs_sync = recovery.has_truncated || (!is_clean && log_end > durable_end);
         let quarantine = recovery.take_quarantine();
         let must_rebuild_quarantine = recovery.must_rebuild_quarantine;

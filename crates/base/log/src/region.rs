@@ -102,7 +102,9 @@ impl Region {
         matches!(self.source, RegionSource::Buffer(_))
     }
 
-    /// The file from which the region may be sent with `sendfile` right now, without verification. That is allowed only while its bytes are *fresh*: just written by this process, and never evicted from the page cache.
+    /// The file from which the region may be sent with `sendfile` right now, without verification.
+    /// That is allowed only while its bytes are *fresh*: just written by this process, and never
+    /// evicted from the page cache.
     #[must_use]
     pub fn zero_copy_file(&self) -> Option<&dyn File> {
         match &self.source {
@@ -121,7 +123,8 @@ impl Region {
             .is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
     }
 
-    /// Returns the region's bytes. If they have to come from the disk, waits for it and verifies them, and fails with `InvalidData` if it finds damage.
+    /// Returns the region's bytes. If they have to come from the disk, waits for it and verifies
+    /// them, and fails with `InvalidData` if it finds damage.
     pub fn load(&self) -> io::Result<Bytes> {
         match (self.load_in_memory()?, &self.source) {
             (Some(bytes), _) => Ok(bytes),
@@ -130,7 +133,9 @@ impl Region {
         }
     }
 
-    /// Returns the region's bytes without waiting for the disk. `None` if they are in a file and no longer *fresh* (just written, and never evicted from the page cache), so that they have to be read and verified again.
+    /// Returns the region's bytes without waiting for the disk. `None` if they are in a file and no
+    /// longer *fresh* (just written, and never evicted from the page cache), so that they have to
+    /// be read and verified again.
     pub fn load_in_memory(&self) -> io::Result<Option<Bytes>> {
         if let RegionSource::Buffer(buffer) = &self.source {
             let part = buffer
@@ -151,7 +156,8 @@ impl Region {
         let cache_only_file: &dyn File = &CachedOnly(file);
         let mut bytes = vec![0; self.len];
         match cache_only_file.read_exact_at(&mut bytes, self.position) {
-            // A short read is a cache miss, although the rest may have arrived for the next attempt. So check again that the bytes are fresh.
+            // A short read is a cache miss, although the rest may have arrived for the next
+            // attempt. So check again that the bytes are fresh.
             Ok(()) => Ok(self.zero_copy_file().map(|_| bytes.into())),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error),
@@ -165,7 +171,8 @@ impl Region {
 }
 
 impl FreshBatches {
-    /// Reads the bytes at `positions` from the file again, after verifying every batch that overlaps them. Damage becomes an `InvalidData` error.
+    /// Reads the bytes at `positions` from the file again, after verifying every batch that
+    /// overlaps them. Damage becomes an `InvalidData` error.
     fn reload(&self, positions: Range<usize>) -> io::Result<Bytes> {
         self.copy_verified(positions).map_err(|error| match error {
             WalkError::Io(error) => error,
@@ -176,7 +183,9 @@ impl FreshBatches {
         })
     }
 
-    /// Copies the bytes at `positions` from the segment file, and checks the checksum, offsets and leader epoch of every batch that overlaps them. Continues where the last call ended, if that is not too late.
+    /// Copies the bytes at `positions` from the segment file, and checks the checksum, offsets and
+    /// leader epoch of every batch that overlaps them. Continues where the last call ended, if that
+    /// is not too late.
     fn copy_verified(&self, positions: Range<usize>) -> Result<Bytes, WalkError> {
         let last_boundary = *self.verified_up_to.lock();
         let start = if to_usize(last_boundary.position) <= positions.start {

@@ -18,7 +18,8 @@ pub fn index(offsets: &[u8], times: &[u8], size: u32) -> Option<(Vec<u8>, Vec<u8
     Some(SegmentIndex::decode(offsets, times, size)?.encode())
 }
 
-/// For fuzzing: decodes the key index file `source`, and encodes it again into the empty file `target`. `None` if it is invalid.
+/// For fuzzing: decodes the key index file `source`, and encodes it again into the empty file
+/// `target`. `None` if it is invalid.
 pub fn keys(source: &dyn File, target: &dyn File) -> Option<()> {
     let table = RunTable::read(source).ok()?;
     let entries = table.read_all_entries(source).ok()?;
@@ -51,7 +52,9 @@ pub fn catalogue(bytes: &[u8]) -> Option<Vec<u8>> {
         .map(|catalogue| catalogue.encode())
 }
 
-/// For tests: changes an encoded catalogue (the file with every partition's state) so that it needs nothing from the journal, and every partition looks closed cleanly, with this log end and last segment. `None` if the input is invalid.
+/// For tests: changes an encoded catalogue (the file with every partition's state) so that it needs
+/// nothing from the journal, and every partition looks closed cleanly, with this log end and last
+/// segment. `None` if the input is invalid.
 #[must_use]
 pub fn catalogue_at_rest(
     bytes: &[u8],

@@ -46,7 +46,11 @@ impl ProducerReplayState {
     }
 }
 
-/// Whether the producer state can be rebuilt from the snapshot at `offset` and the batches after it. That matters if later snapshots are lost. It cannot if the markers of the snapshot's open transactions may be gone, because those would then stay open for ever. Retention may have deleted them, or compaction, which may have reached every segment that ends at or before `compacted_end`.
+/// Whether the producer state can be rebuilt from the snapshot at `offset` and the batches after
+/// it. That matters if later snapshots are lost. It cannot if the markers of the snapshot's open
+/// transactions may be gone, because those would then stay open for ever. Retention may have
+/// deleted them, or compaction, which may have reached every segment that ends at or before
+/// `compacted_end`.
 pub(crate) fn can_replay_from_snapshot(
     offset: Offset,
     producers: &ProducerStates,
@@ -67,7 +71,8 @@ pub(crate) fn can_replay_from_snapshot(
     })
 }
 
-/// Calls `visit` with the segment, header and position of every batch whose last offset is not below `from`.
+/// Calls `visit` with the segment, header and position of every batch whose last offset is not
+/// below `from`.
 pub(crate) fn for_each_header(
     disk: &dyn Disk,
     cache: &Mutex<SegmentCache>,
@@ -97,7 +102,9 @@ pub(crate) fn for_each_header(
     Ok(())
 }
 
-/// Applies the batches from the offset `from` up to `end` (exclusive) to the producer and transaction state. Mostly reads only headers. Batches that begin or end a transaction are verified, because a later repair of their bytes would not correct the state.
+/// Applies the batches from the offset `from` up to `end` (exclusive) to the producer and
+/// transaction state. Mostly reads only headers. Batches that begin or end a transaction are
+/// verified, because a later repair of their bytes would not correct the state.
 pub(crate) fn replay_producer_state(
     disk: &dyn Disk,
     cache: &Mutex<SegmentCache>,

@@ -31,7 +31,9 @@ use crate::producers::ProducerStates;
 use crate::segment::Segment;
 
 impl Log {
-    /// Removes all records and continues at `start`, which becomes the log start and the log end, as a follower must if its log ends before the leader's begins. This is durable when it returns. Leader epochs and producers are forgotten as well.
+    /// Removes all records and continues at `start`, which becomes the log start and the log end,
+    /// as a follower must if its log ends before the leader's begins. This is durable when it
+    /// returns. Leader epochs and producers are forgotten as well.
     pub fn truncate_fully_and_start_at(&self, start: Offset) -> Result<(), LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
@@ -49,14 +51,18 @@ impl Log {
         self.truncate_fully_locked(self.writer.lock(), start)
     }
 
-    /// Removes all records of a log that was just synced, and continues at the offset `start`. First creates an empty `.restart` file, whose durable name voids the old files, so that the next open can finish the work. That file then becomes the new segment. The caller holds `sync_lock`.
+    /// Removes all records of a log that was just synced, and continues at the offset `start`.
+    /// First creates an empty `.restart` file, whose durable name voids the old files, so that the
+    /// next open can finish the work. That file then becomes the new segment. The caller holds
+    /// `sync_lock`.
     pub(crate) fn truncate_fully_locked(
         &self,
         mut writer: MutexGuard<'_, LogWriter>,
         start: Offset,
     ) -> Result<(), LogError> {
         if self.log_end() > Offset::ZERO {
-            // The stored state may say that the log was closed cleanly. After a crash, others would then rely on its old offsets without opening it.
+            // The stored state may say that the log was closed cleanly. After a crash, others would
+            // then rely on its old offsets without opening it.
             self.persist_checkpoint_offsets()?;
         }
         let disk = &*self.env.disk;
@@ -135,7 +141,8 @@ pub(crate) fn find_unfinished_truncation(entries: &[DirEntry]) -> Option<Offset>
         .map(|(start, _)| start)
 }
 
-/// Finishes a full truncation that a crash interrupted: removes the old files, and renames the empty `.restart` file to be the log's first segment, at the offset `start`.
+/// Finishes a full truncation that a crash interrupted: removes the old files, and renames the
+/// empty `.restart` file to be the log's first segment, at the offset `start`.
 pub(crate) fn finish_truncation(
     disk: &dyn Disk,
     dir: &Path,
@@ -154,7 +161,8 @@ pub(crate) fn finish_truncation(
     Ok(())
 }
 
-/// For a full truncation: records the new log start in the write-ahead journal, which voids the partition's earlier entries, and removes all old files except the `.restart` file.
+/// For a full truncation: records the new log start in the write-ahead journal, which voids the
+/// partition's earlier entries, and removes all old files except the `.restart` file.
 fn remove_old_files(
     disk: &dyn Disk,
     dir: &Path,

@@ -31,7 +31,8 @@ pub struct RetentionReport {
     pub segments_deleted: usize,
     /// The size of these segments in bytes.
     pub bytes_deleted: u64,
-    /// The number of files that were removed from the disk, including those of segments that earlier calls deleted.
+    /// The number of files that were removed from the disk, including those of segments that
+    /// earlier calls deleted.
     pub files_removed: usize,
     /// The new log start.
     pub log_start: Offset,
@@ -39,7 +40,8 @@ pub struct RetentionReport {
 
 /// The records at the front of a log that retention may delete.
 ///
-/// Appends go on during retention, so the active segment may have grown past `end` by the time it is deleted.
+/// Appends go on during retention, so the active segment may have grown past `end` by the time it
+/// is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DeletablePrefix {
     /// The end of the last deletable segment, when it was checked.
@@ -49,7 +51,9 @@ struct DeletablePrefix {
 }
 
 impl Log {
-    /// Applies retention to everything that is durable, or to the whole log if it is relaxed (acknowledges without a sync). A replicated partition passes its high watermark to [`Log::apply_retention_up_to`] instead.
+    /// Applies retention to everything that is durable, or to the whole log if it is relaxed
+    /// (acknowledges without a sync). A replicated partition passes its high watermark to
+    /// [`Log::apply_retention_up_to`] instead.
     pub fn apply_retention(&self) -> Result<RetentionReport, LogError> {
         let limit = match self.config.load().durability {
             Durability::Fsync => self.durable_end(),
@@ -58,26 +62,32 @@ impl Log {
         self.apply_retention_up_to(limit)
     }
 
-    /// Rolls the active segment if it is too old or mostly trimmed. Then deletes whole segments that end at or before
-    /// `limit` if they are too old, exceed the size limit or end before the log start. Also removes
-    /// files of segments that were deleted earlier.
+    /// Rolls the active segment if it is too old or mostly trimmed. Then deletes whole segments
+    /// that end at or before `limit` if they are too old, exceed the size limit or end before the
+    /// log start. Also removes files of segments that were deleted earlier.
     pub fn apply_retention_up_to(&self, limit: Offset) -> Result<RetentionReport, LogError> {
         self.apply_tiered_retention(limit, None)
     }
 
-    /// Applies retention below the offset `limit`. First rolls the active segment if it is too old, overdue for compaction, or mostly below the log start. Then deletes the oldest segments that exceed the limits on age or size, or end before the log start. A log with tiered storage deletes only records below `uploaded_end`, and without that offset only those below its log start.
+    /// Applies retention below the offset `limit`. First rolls the active segment if it is too old,
+    /// overdue for compaction, or mostly below the log start. Then deletes the oldest segments that
+    /// exceed the limits on age or size, or end before the log start. A log with tiered storage
+    /// deletes only records below `uploaded_end`, and without that offset only those below its log
+    /// start.
     pub fn apply_tiered_retention(
         &self,
         limit: Offset,
         uploaded_end: Option<Offset>,
     ) -> Result<RetentionReport, LogError> {
-        // The first look at a segment's age reads batches, and is cached. Do that before taking the lock, so that syncs do not wait for it.
+        // The first look at a segment's age reads batches, and is cached. Do that before taking the
+        // lock, so that syncs do not wait for it.
         let _ = self.preview_retention(limit);
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         let config = self.config.load();
 
-        // Decide this with the same `config` as the deletion below, because the settings can change meanwhile.
+        // Decide this with the same `config` as the deletion below, because the settings can change
+        // meanwhile.
         let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
         let limit = uploaded_end.map_or(limit, |end| end.min(limit));
         let mut report = RetentionReport {
@@ -86,7 +96,8 @@ impl Log {
         };
         {
             let mut writer = self.writer.lock();
-            // Measure the age by the records. A log that is closed between two calls never gets old by the time since its opening.
+            // Measure the age by the records. A log that is closed between two calls never gets old
+            // by the time since its opening.
             let age_ms = writer.first_timestamp.and_then(|timestamp| {
                 u64::try_from(self.env.clock.wall_ms().saturating_sub(timestamp.0)).ok()
             });
@@ -110,7 +121,8 @@ impl Log {
         Ok(report)
     }
 
-    /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size in bytes.
+    /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size
+    /// in bytes.
     pub fn preview_retention(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
         let deletable = self.find_deletable_prefix(&self.config.load(), limit)?;
         Ok(deletable.map_or((self.log_start(), 0), |prefix| {
@@ -118,7 +130,9 @@ impl Log {
         }))
     }
 
-    /// The offset up to which retention would delete, below `limit`, if the log were not tiered. Tiered storage holds the older records, whose newest timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
+    /// The offset up to which retention would delete, below `limit`, if the log were not tiered.
+    /// Tiered storage holds the older records, whose newest timestamp is `newest_uploaded`. While
+    /// those have not expired, nothing after them expires by age.
     pub fn total_retention_end(
         &self,
         limit: Offset,
@@ -145,8 +159,9 @@ impl Log {
         !matches!(deletable, Ok(None)) || self.is_active_segment_mostly_trimmed()
     }
 
-    /// Whether the active segment is large enough to matter, and more than half of its offsets are below the log start. Such a segment
-    /// is rolled. Otherwise the newest records would keep it on the disk until it is full.
+    /// Whether the active segment is large enough to matter, and more than half of its offsets are
+    /// below the log start. Such a segment is rolled. Otherwise the newest records would keep it on
+    /// the disk until it is full.
     fn is_active_segment_mostly_trimmed(&self) -> bool {
         let log_start = self.log_start();
         !self.is_low_on_disk_space()
@@ -157,7 +172,8 @@ impl Log {
             })
     }
 
-    /// The oldest segments that retention may delete, if any: those that end at or before the offset `limit`, and are below the log start, exceed the size limit or are too old.
+    /// The oldest segments that retention may delete, if any: those that end at or before the
+    /// offset `limit`, and are below the log start, exceed the size limit or are too old.
     fn find_deletable_prefix(
         &self,
         config: &LogConfig,
@@ -173,7 +189,8 @@ impl Log {
         let mut deletable = None::<DeletablePrefix>;
         let (retention_ms, retention_bytes) = config.local_retention();
 
-        // Do not use the log's own cache. It would then keep a file and indexes open that nobody reads.
+        // Do not use the log's own cache. It would then keep a file and indexes open that nobody
+        // reads.
         let temporary_cache = Mutex::default();
         for segment in segments.iter() {
             let segment_end = segment.end();
@@ -207,7 +224,9 @@ impl Log {
         Ok(deletable)
     }
 
-    /// The time from which retention counts a segment's age: normally its newest timestamp. If that is in the future and the log is tiered, the file's modification time is used, because tiered storage retains such records and the local disk need not.
+    /// The time from which retention counts a segment's age: normally its newest timestamp. If that
+    /// is in the future and the log is tiered, the file's modification time is used, because tiered
+    /// storage retains such records and the local disk need not.
     pub(crate) fn retention_timestamp(
         &self,
         segment: &Segment,
@@ -221,8 +240,9 @@ impl Log {
         Ok(newest)
     }
 
-    /// Deletes the segments that end at or before `end`: raises the log start durably, removes them from the log, and queues their
-    /// files for delayed removal. If that would be all segments, rolls the active one first.
+    /// Deletes the segments that end at or before `end`: raises the log start durably, removes them
+    /// from the log, and queues their files for delayed removal. If that would be all segments,
+    /// rolls the active one first.
     fn delete_segments(
         &self,
         end: Offset,
@@ -259,12 +279,14 @@ impl Log {
         }
 
         if let Some(journal_handle) = &self.journal {
-            // Otherwise a replay of the write-ahead journal would create the deleted segments again.
+            // Otherwise a replay of the write-ahead journal would create the deleted segments
+            // again.
             self.fence_dir_unless_transient(journal_handle.forget_segments_below(new_log_start))?;
         }
 
         {
-            // Under the append lock, because a roll may have added segments since the list was read.
+            // Under the append lock, because a roll may have added segments since the list was
+            // read.
             let writer = self.writer.lock();
             let retained = self
                 .segments
@@ -313,7 +335,9 @@ impl Log {
         self.remove_files_due_at(Duration::MAX).map(|_| ())
     }
 
-    /// Removes the files of deleted segments whose `file.delete.delay.ms` is over at `now`, and returns their number. First truncates files that nobody reads in steps, because freeing a large file at once would stall syncs.
+    /// Removes the files of deleted segments whose `file.delete.delay.ms` is over at `now`, and
+    /// returns their number. First truncates files that nobody reads in steps, because freeing a
+    /// large file at once would stall syncs.
     fn remove_files_due_at(&self, now: Duration) -> Result<usize, LogError> {
         let mut pending_deletions = self.pending_deletions.lock();
         let mut removed_count = 0;
@@ -334,7 +358,9 @@ impl Log {
         Ok(removed_count)
     }
 
-    /// Deletes the records before the offset `new_start`, as for DeleteRecords. Readers no longer see them, and the deletion is durable when this returns. The next application of retention frees the space.
+    /// Deletes the records before the offset `new_start`, as for DeleteRecords. Readers no longer
+    /// see them, and the deletion is durable when this returns. The next application of retention
+    /// frees the space.
     pub fn advance_log_start(&self, new_start: Offset) -> Result<(), LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
@@ -348,7 +374,8 @@ impl Log {
             });
         }
         if new_start == log_start && !self.is_start_explicit() {
-            // The log start stays, but from now on it counts as set on purpose, so that other replicas may delete what lies below it.
+            // The log start stays, but from now on it counts as set on purpose, so that other
+            // replicas may delete what lies below it.
             return self.mark_start_explicit(new_start, new_start);
         }
         if new_start <= log_start {
@@ -390,14 +417,17 @@ impl Log {
             .map(|()| true)
     }
 
-    /// Whether the log start was set on purpose, so that other replicas may delete what lies below it. Up to release 4a70d7a, a
-    /// follower applied a retention of its own. Such a log starts at its first segment, and has no `.start` file.
+    /// Whether the log start was set on purpose, so that other replicas may delete what lies below
+    /// it. Up to release 4a70d7a, a follower applied a retention of its own. Such a log starts at
+    /// its first segment, and has no `.start` file.
     #[must_use]
     pub fn is_start_explicit(&self) -> bool {
         self.is_start_explicit.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
     }
 
-    /// Marks the log start `new_start` as set on purpose, so that other replicas may delete what lies below it. Records it in the name of the `.start` file. A lack of disk space or descriptors is ignored.
+    /// Marks the log start `new_start` as set on purpose, so that other replicas may delete what
+    /// lies below it. Records it in the name of the `.start` file. A lack of disk space or
+    /// descriptors is ignored.
     fn mark_start_explicit(&self, old_start: Offset, new_start: Offset) -> Result<(), LogError> {
         self.is_start_explicit.store(true, Ordering::Release);
         match self.fence_dir_unless_transient(self.replace_start_file(old_start, new_start)) {
@@ -407,7 +437,8 @@ impl Log {
         }
     }
 
-    /// Replaces the empty `.start` file, whose name records the log start, with one for `new_start`. The next sync makes the name durable.
+    /// Replaces the empty `.start` file, whose name records the log start, with one for
+    /// `new_start`. The next sync makes the name durable.
     fn replace_start_file(&self, old_start: Offset, new_start: Offset) -> Result<(), LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
         files::write(&*self.env.disk, &path(new_start), &[])?;

@@ -8,7 +8,8 @@
 //! On disk: `scrub-checkpoint`, a text file. It is replaced as a whole when a pass begins and ends,
 //! and from time to time during a pass. If it is lost, the next pass starts one interval later.
 //!
-//! Deliberately absent: threads, throttling, the list of logs, and the damage that was found, which each log records itself.
+//! Deliberately absent: threads, throttling, the list of logs, and the damage that was found, which
+//! each log records itself.
 
 use std::collections::BinaryHeap;
 use std::path::PathBuf;
@@ -59,7 +60,9 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// Creates the scheduler of scrub passes, which verify all records of a log directory, and reads the progress of the previous process. Without saved progress, the first pass is due after one interval.
+    /// Creates the scheduler of scrub passes, which verify all records of a log directory, and
+    /// reads the progress of the previous process. Without saved progress, the first pass is due
+    /// after one interval.
     #[must_use]
     pub fn open(env: &Env, dir: &LogDir) -> Scrubber {
         let path = dir.path().join(CHECKPOINT_FILE);
@@ -89,7 +92,9 @@ impl Scrubber {
         }
     }
 
-    /// Returns how long to wait until there is something to verify, if a scrub pass over all logs is due every `interval`. Zero while a pass is in progress. If the last pass is over and the next one is due, this starts it and returns zero.
+    /// Returns how long to wait until there is something to verify, if a scrub pass over all logs
+    /// is due every `interval`. Zero while a pass is in progress. If the last pass is over and the
+    /// next one is due, this starts it and returns zero.
     pub fn time_until_due(&self, interval: Duration) -> Duration {
         let now_ms = self.env.clock.wall_ms();
         let mut state = self.state.lock();
@@ -114,7 +119,9 @@ impl Scrubber {
         Duration::ZERO
     }
 
-    /// Selects from `logs` the next ones that the current scrub pass has to verify: at most `count_max`, in the order of their topic ids and partitions, after the last one that was checked.
+    /// Selects from `logs` the next ones that the current scrub pass has to verify: at most
+    /// `count_max`, in the order of their topic ids and partitions, after the last one that was
+    /// checked.
     #[must_use]
     pub fn next_logs<T>(
         &self,
@@ -157,7 +164,8 @@ impl Scrubber {
         }
     }
 
-    /// Ends the scrub pass after all logs were verified, logs its totals, and saves that it is over.
+    /// Ends the scrub pass after all logs were verified, logs its totals, and saves that it is
+    /// over.
     pub fn finish_pass(&self) {
         let mut state = self.state.lock();
         state.pass.is_finished = true;
@@ -184,7 +192,8 @@ impl Scrubber {
         self.save(&mut self.state.lock());
     }
 
-    /// Writes the progress of the scrub pass to its checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
+    /// Writes the progress of the scrub pass to its checkpoint file. A failure is only logged,
+    /// because it just causes repeated work after a restart.
     fn save(&self, state: &mut ScrubberState) {
         state.saved_at = self.env.clock.monotonic();
         let text = encode(&state.pass);
@@ -197,7 +206,8 @@ impl Scrubber {
     }
 }
 
-/// Formats the progress of a scrub pass in four lines: the version 0, its start time, how far it has come, and its totals.
+/// Formats the progress of a scrub pass in four lines: the version 0, its start time, how far it
+/// has come, and its totals.
 fn encode(pass: &ScrubPass) -> String {
     let ScrubPass {
         began_ms,
@@ -215,7 +225,8 @@ fn encode(pass: &ScrubPass) -> String {
     format!("0\n{began_ms}\n{stage}\n{log_count} {bytes} {damaged_ranges}\n")
 }
 
-/// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not the format version 0.
+/// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not
+/// the format version 0.
 fn decode(bytes: &[u8]) -> Option<ScrubPass> {
     let mut lines = std::str::from_utf8(bytes)
         .ok()?

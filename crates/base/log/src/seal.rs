@@ -17,7 +17,8 @@ const EARLY_ROLL_BYTES_MIN: u64 = if cfg!(test) { 2000 } else { 1 << 20 };
 /// unless the disk is short of space.
 const LOW_SPACE_ROLL_BYTES_MIN: u64 = EARLY_ROLL_BYTES_MIN / 16;
 
-/// If the disk is short of space, a log is compacted when more than this fraction of it is dirty, even if its topic has a higher limit.
+/// If the disk is short of space, a log is compacted when more than this fraction of it is dirty,
+/// even if its topic has a higher limit.
 const LOW_SPACE_DIRTY_RATIO_MAX: f64 = 0.5;
 
 impl Log {
@@ -28,7 +29,8 @@ impl Log {
             .is_some_and(|free_space| free_space.is_full())
     }
 
-    /// The fraction of dirty bytes above which the log is compacted: `min.cleanable.dirty.ratio`, capped while the disk is nearly full.
+    /// The fraction of dirty bytes above which the log is compacted: `min.cleanable.dirty.ratio`,
+    /// capped while the disk is nearly full.
     pub(crate) fn dirty_ratio_min(&self) -> f64 {
         let configured = self.config.load().min_cleanable_dirty_ratio;
         if self.is_low_on_disk_space() {
@@ -38,7 +40,8 @@ impl Log {
         }
     }
 
-    /// Rolls the active segment whatever its size, so that it can be compacted. Does nothing if it is empty, or if an earlier segment cannot be compacted yet.
+    /// Rolls the active segment whatever its size, so that it can be compacted. Does nothing if it
+    /// is empty, or if an earlier segment cannot be compacted yet.
     pub(crate) fn roll_if_cleanable(&self, cleanable: &CleanableRange) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
@@ -50,7 +53,9 @@ impl Log {
         Ok(())
     }
 
-    /// Rolls the active segment if that makes the log due for compaction, which only works on sealed segments. `cleanable` says what can be compacted now. Returns whether the segment was rolled.
+    /// Rolls the active segment if that makes the log due for compaction, which only works on
+    /// sealed segments. `cleanable` says what can be compacted now. Returns whether the segment was
+    /// rolled.
     pub(crate) fn roll_if_dirty(&self, cleanable: &CleanableRange) -> Result<bool, LogError> {
         let bytes_min = if self.is_low_on_disk_space() {
             LOW_SPACE_ROLL_BYTES_MIN

@@ -1,7 +1,11 @@
 //! The record section of a batch, decompressed if necessary. Limits the memory that all
 //! decompressed batches take together.
 //!
-//! Decompression runs on the threads that serve connections. With only a limit per batch, each of these threads could hold that much memory at once. So only one batch in the process at a time may take more than [`SMALL_BATCH_BYTES_MAX`]. A larger batch waits for a permit and is then decompressed from the start. Ordinary batches are smaller than this, so only decompression bombs and the like wait for each other.
+//! Decompression runs on the threads that serve connections. With only a limit per batch, each of
+//! these threads could hold that much memory at once. So only one batch in the process at a time
+//! may take more than [`SMALL_BATCH_BYTES_MAX`]. A larger batch waits for a permit and is then
+//! decompressed from the start. Ordinary batches are smaller than this, so only decompression bombs
+//! and the like wait for each other.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -23,7 +27,9 @@ pub(crate) struct UncompressedRecords<'a> {
 }
 
 impl<'a> UncompressedRecords<'a> {
-    /// Returns the records of `batch`, decompressed if necessary. Fails if they take more than `bytes_max`. Only one large batch in the process is decompressed at a time, which limits the memory, so this may wait for a lock.
+    /// Returns the records of `batch`, decompressed if necessary. Fails if they take more than
+    /// `bytes_max`. Only one large batch in the process is decompressed at a time, which limits the
+    /// memory, so this may wait for a lock.
     pub fn from_batch(
         batch: &Batch<'a>,
         bytes_max: usize,

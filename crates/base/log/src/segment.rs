@@ -1,11 +1,14 @@
 //! One segment: a file of batches that starts at a base offset, and its sparse indexes.
 //!
-//! Only the holder of the log's append lock writes. Readers see what [`Segment::publish`] made visible: `size` and `next_offset` change together, under a lock that is held for a few instructions and never across I/O. Everything before `size` is whole batches.
+//! Only the holder of the log's append lock writes. Readers see what [`Segment::publish`] made
+//! visible: `size` and `next_offset` change together, under a lock that is held for a few
+//! instructions and never across I/O. Everything before `size` is whole batches.
 //!
 //! The active segment keeps its indexes in memory and its file open. A sealed segment loads both on
 //! demand and keeps them only while somebody uses them. (The log holds on to those of the sealed
 //! segment that was read last.) Index files are written after a segment is sealed. If they are
-//! missing or torn, they are rebuilt from the records. [`dump_time_index`] checks what the time index says.
+//! missing or torn, they are rebuilt from the records. [`dump_time_index`] checks what the time
+//! index says.
 
 pub(crate) mod times;
 
@@ -78,7 +81,8 @@ struct SegmentState {
     damaged_regions: DamagedRegions,
 }
 
-/// The end of the part of a segment that readers may use. All batches before `size` have offsets below `next_offset`.
+/// The end of the part of a segment that readers may use. All batches before `size` have offsets
+/// below `next_offset`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentEnd {
     pub size: u32,
@@ -91,7 +95,8 @@ enum FileHandle {
     OnDemand(Weak<dyn File>),
 }
 
-/// A cache that keeps the file, the indexes and the aborted transactions of the sealed segment that was read last in memory.
+/// A cache that keeps the file, the indexes and the aborted transactions of the sealed segment that
+/// was read last in memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentCache {
     file: Option<Arc<dyn File>>,
@@ -120,7 +125,8 @@ pub(crate) struct Segment {
     pub freshness: Arc<Freshness>,
 }
 
-/// An empty placeholder, for a segment that only collects index entries and for a weak reference to no file.
+/// An empty placeholder, for a segment that only collects index entries and for a weak reference to
+/// no file.
 #[derive(Debug)]
 struct NoFile;
 
@@ -216,7 +222,9 @@ impl Segment {
         segment
     }
 
-    /// Sets the segment's state from indexes that were read from disk, so that their batches need not be read again. `index` covers the batches before the position `size`, and `next_offset` follows those.
+    /// Sets the segment's state from indexes that were read from disk, so that their batches need
+    /// not be read again. `index` covers the batches before the position `size`, and `next_offset`
+    /// follows those.
     pub fn restore_from_index(&self, index: SegmentIndex, size: u32, next_offset: Offset) {
         let mut state = self.state.write();
         state.max_timestamp = Some(index.times.last().map(|entry| MaxTimestamp {
@@ -229,7 +237,8 @@ impl Segment {
         state.index = IndexLocation::Active(index);
     }
 
-    /// Sets the damaged parts of the file, which reads skip. Damage also ends the exemption of recently written bytes from verification.
+    /// Sets the damaged parts of the file, which reads skip. Damage also ends the exemption of
+    /// recently written bytes from verification.
     pub fn set_damaged_regions(&self, damaged_regions: Option<Vec<DamagedRegion>>) {
         if damaged_regions.is_some() {
             // The damage shows that the file differs from what this process wrote.
@@ -243,7 +252,8 @@ impl Segment {
         self.state.read().damaged_regions.is_some()
     }
 
-    /// While a segment is being rebuilt from its file: if a known damaged region begins at its current end, moves the end position and offset past that region.
+    /// While a segment is being rebuilt from its file: if a known damaged region begins at its
+    /// current end, moves the end position and offset past that region.
     pub fn skip_damaged_region(&self) {
         let mut state = self.state.write();
         let Some(damaged_regions) = state.damaged_regions.clone() else {
@@ -276,7 +286,8 @@ impl Segment {
         HeaderWalk::new(file, from, limit).skipping(self.state.read().damaged_regions.clone())
     }
 
-    /// Iterates over the batch headers between the positions `from` and `limit`, without damaged parts. Starts at the index entry `hint` instead, if that points to a valid batch.
+    /// Iterates over the batch headers between the positions `from` and `limit`, without damaged
+    /// parts. Starts at the index entry `hint` instead, if that points to a valid batch.
     pub fn headers_hinted<'a>(
         &self,
         file: &'a dyn File,
@@ -319,7 +330,8 @@ impl Segment {
         *path = new_path.unwrap_or_default();
     }
 
-    /// Returns the segment's open file. Opens the file of a sealed segment if necessary, and `cache` keeps it open in place of the previous one.
+    /// Returns the segment's open file. Opens the file of a sealed segment if necessary, and
+    /// `cache` keeps it open in place of the previous one.
     pub fn file(
         &self,
         disk: &dyn Disk,
@@ -371,7 +383,9 @@ impl Segment {
         }
     }
 
-    /// Makes batches that are already in the file visible to readers. Updates the segment's end and maximum timestamp, and adds an index entry after every `index_interval_bytes`. Only the writer calls this.
+    /// Makes batches that are already in the file visible to readers. Updates the segment's end and
+    /// maximum timestamp, and adds an index entry after every `index_interval_bytes`. Only the
+    /// writer calls this.
     pub fn publish(&self, batches: &[BatchSummary], index_interval_bytes: u32) {
         let mut guard = self.state.write();
         let state = &mut *guard;
@@ -414,7 +428,8 @@ impl Segment {
         self.state.write().size = position;
     }
 
-    /// Whether another entry could make an index file larger than `bytes_max`. The time index needs one spare entry for when the segment is sealed.
+    /// Whether another entry could make an index file larger than `bytes_max`. The time index needs
+    /// one spare entry for when the segment is sealed.
     pub fn index_is_full(&self, bytes_max: u32) -> bool {
         let state = self.state.read();
         let IndexLocation::Active(index) = &state.index else {
@@ -425,7 +440,9 @@ impl Segment {
             || index.times.len() + 1 >= bytes_max / crate::index::TIME_ENTRY_LEN
     }
 
-    /// Seals the segment, which takes no more appends. Adds the maximum timestamp to the time index and returns the indexes for writing. From now on, the file and the indexes stay in memory only while somebody uses them.
+    /// Seals the segment, which takes no more appends. Adds the maximum timestamp to the time index
+    /// and returns the indexes for writing. From now on, the file and the indexes stay in memory
+    /// only while somebody uses them.
     pub fn seal(&self) -> Arc<SegmentIndex> {
         let index = Arc::new(self.index_snapshot());
         let mut state = self.state.write();
@@ -439,7 +456,8 @@ impl Segment {
         index
     }
 
-    /// A copy of the indexes as they would be written now, with the maximum timestamp as the last entry of the time index. Empty for a sealed segment whose indexes are not in memory.
+    /// A copy of the indexes as they would be written now, with the maximum timestamp as the last
+    /// entry of the time index. Empty for a sealed segment whose indexes are not in memory.
     pub fn index_snapshot(&self) -> SegmentIndex {
         let state = self.state.read();
         match &state.index {
@@ -472,7 +490,8 @@ impl Segment {
         self.rename_with_suffix(disk, &extensions, names::DELETED)
     }
 
-    /// Appends `suffix` to the names of the segment's files with these `extensions`, and returns the new paths. Skips index and snapshot files that do not exist. `.log` must come first.
+    /// Appends `suffix` to the names of the segment's files with these `extensions`, and returns
+    /// the new paths. Skips index and snapshot files that do not exist. `.log` must come first.
     pub fn rename_with_suffix(
         &self,
         disk: &dyn Disk,
@@ -507,7 +526,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them or rebuilds them from the batches, and keeps them in `cache` in place of the previous ones.
+    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them or rebuilds
+    /// them from the batches, and keeps them in `cache` in place of the previous ones.
     pub fn with_index<T>(
         &self,
         disk: &dyn Disk,
@@ -539,7 +559,8 @@ impl Segment {
         Ok(inspect(&index))
     }
 
-    /// Runs `inspect` on the indexes if they are in memory. Otherwise returns `inspect` unused, as the error.
+    /// Runs `inspect` on the indexes if they are in memory. Otherwise returns `inspect` unused, as
+    /// the error.
     pub fn with_loaded_index<T, F: FnOnce(&SegmentIndex) -> T>(&self, inspect: F) -> Result<T, F> {
         let loaded_index = {
             let state = self.state.read();
@@ -554,7 +575,9 @@ impl Segment {
         }
     }
 
-    /// Converts the error of reading the segment's batches at `offset` into a [`LogError`]. A file that ends too early counts as damage. A read that must not wait does not take the path lock, which is held while the file is opened.
+    /// Converts the error of reading the segment's batches at `offset` into a [`LogError`]. A file
+    /// that ends too early counts as damage. A read that must not wait does not take the path lock,
+    /// which is held while the file is opened.
     pub fn to_log_error(&self, error: WalkError, offset: Offset) -> LogError {
         if error.would_block() {
             return LogError::NotInMemory;
@@ -582,7 +605,8 @@ impl Segment {
         is_inside_segment.then_some(index)
     }
 
-    /// Rebuilds the indexes from the batch headers in the file, by replaying them into a scratch segment.
+    /// Rebuilds the indexes from the batch headers in the file, by replaying them into a scratch
+    /// segment.
     fn build_index(&self, file: &dyn File) -> Result<SegmentIndex, LogError> {
         let segment_end = self.end();
         let path = self.path();
@@ -625,7 +649,8 @@ pub(crate) fn read_index(
     SegmentIndex::decode(&offsets, &times, size)
 }
 
-/// Reads the contents of the `.index` and `.timeindex` files beside a `.log` file. `None` if one of them cannot be read.
+/// Reads the contents of the `.index` and `.timeindex` files beside a `.log` file. `None` if one of
+/// them cannot be read.
 pub(crate) fn read_index_files(
     disk: &dyn Disk,
     log_path: &Path,

@@ -63,6 +63,7 @@ impl LogSlice {
 pub enum DiskWait {
     /// The read may wait.
     Allowed,
-    /// The read must not wait and fails with [`LogError::NotInMemory`](crate::LogError::NotInMemory) instead.
+    /// The read must not wait and fails with
+    /// [`LogError::NotInMemory`](crate::LogError::NotInMemory) instead.
     Never,
 }

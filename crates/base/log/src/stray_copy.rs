@@ -1,7 +1,8 @@
 //! Saves a copy of records that a replica has to discard although they were acknowledged.
 //!
-//! The copy is a directory beside the partition's, with segments that hold the records. Nothing reads or deletes it
-//! again. A crash may leave a part of it, and the log then still has all the records.
+//! The copy is a directory beside the partition's, with segments that hold the records. Nothing
+//! reads or deletes it again. A crash may leave a part of it, and the log then still has all the
+//! records.
 
 use std::io::IoSlice;
 use std::path::PathBuf;
@@ -20,7 +21,9 @@ use crate::slice::DiskWait;
 const COPY_STEP_BYTES: usize = 1 << 20;
 
 impl Log {
-    /// Saves a durable copy of the batches with records from the offset `from` on, before a replica has to discard them although they were acknowledged. Returns the new `-stray` directory, which is only for an operator.
+    /// Saves a durable copy of the batches with records from the offset `from` on, before a replica
+    /// has to discard them although they were acknowledged. Returns the new `-stray` directory,
+    /// which is only for an operator.
     pub fn save_stray_copy(&self, from: Offset) -> Result<PathBuf, LogError> {
         // Retention and compaction wait, so the files keep their names.
         let _guard = self.sync_lock.lock();

@@ -7,8 +7,9 @@
 //! the number of such logs that wait at the same time, up to a limit. On a slow disk, several
 //! committers take turns ([`commits`]).
 //!
-//! The threads that serve connections do none of this. They only tell the listeners: a [`SyncNotifier`]
-//! can pass them all results of a commit together, which wakes a thread once and not once per log.
+//! The threads that serve connections do none of this. They only tell the listeners: a
+//! [`SyncNotifier`] can pass them all results of a commit together, which wakes a thread once and
+//! not once per log.
 //!
 //! One more thread works in the [`background`].
 
@@ -40,7 +41,8 @@ const SYNC_THREADS_MAX: usize = 16;
 
 /// Passes results to the threads that should notify the listeners.
 pub trait SyncNotifier: Send + Sync + std::fmt::Debug {
-    /// Arranges for [`SyncResults::notify_listeners`] to be called soon, in the order of these calls.
+    /// Arranges for [`SyncResults::notify_listeners`] to be called soon, in the order of these
+    /// calls.
     fn notify(&self, results: SyncResults);
 }
 
@@ -49,7 +51,8 @@ pub trait SyncNotifier: Send + Sync + std::fmt::Debug {
 pub struct SyncResults(Vec<(Arc<Log>, Result<(), LogError>)>);
 
 impl SyncResults {
-    /// Notifies each log's listener of its durable end, or of the error of its sync. A log that was closed meanwhile needs no notification.
+    /// Notifies each log's listener of its durable end, or of the error of its sync. A log that was
+    /// closed meanwhile needs no notification.
     pub fn notify_listeners(self) {
         for (log, result) in self.0 {
             let listener = log.listener.lock().as_ref().and_then(Weak::upgrade);
@@ -116,7 +119,9 @@ pub struct Syncer {
 }
 
 impl Syncer {
-    /// Starts the threads that make a log directory's appends durable: one commits the write-ahead journal, one syncs segments, and one makes checkpoints. If one of them cannot be started, returns an error, because appends would wait for it forever.
+    /// Starts the threads that make a log directory's appends durable: one commits the write-ahead
+    /// journal, one syncs segments, and one makes checkpoints. If one of them cannot be started,
+    /// returns an error, because appends would wait for it forever.
     pub fn start(
         dir: Arc<LogDir>,
         notifier: impl SyncNotifier + 'static,
@@ -127,7 +132,8 @@ impl Syncer {
         })
     }
 
-    /// Starts the threads for commits of the write-ahead journal, checkpoints and segment syncs. `spawn` starts one thread with a given name.
+    /// Starts the threads for commits of the write-ahead journal, checkpoints and segment syncs.
+    /// `spawn` starts one thread with a given name.
     fn start_with(
         dir: Arc<LogDir>,
         notifier: impl SyncNotifier + 'static,
@@ -178,7 +184,9 @@ impl Syncer {
         }
     }
 
-    /// Queues a log after an append: for the next commit of the write-ahead journal or, if the append bypassed that, for a sync of its segment. Does not wake the committing thread, so that several appends can share a commit. Returns whether [`Syncer::wake`] has to follow.
+    /// Queues a log after an append: for the next commit of the write-ahead journal or, if the
+    /// append bypassed that, for a sync of its segment. Does not wake the committing thread, so
+    /// that several appends can share a commit. Returns whether [`Syncer::wake`] has to follow.
     pub fn enqueue(&self, log: &Arc<Log>, info: &AppendInfo) -> bool {
         let was_queued = log.is_queued_for_sync.swap(true, Ordering::AcqRel);
         if was_queued {
@@ -231,7 +239,8 @@ impl Syncer {
         self.shared.commit_queue.stop();
         self.shared.background.stop();
 
-        // The thread that commits the journal starts the extra threads, so it is joined first. A thread that an append starts after this point ends by itself.
+        // The thread that commits the journal starts the extra threads, so it is joined first. A
+        // thread that an append starts after this point ends by itself.
         for threads in [&self.threads, &self.shared.extra_threads] {
             loop {
                 let thread = threads.lock().pop();
@@ -258,7 +267,8 @@ impl Drop for StopSyncsOnDrop<'_> {
 }
 
 impl SyncerShared {
-    /// Runs the first thread that commits the write-ahead journal. It starts more such threads once the disk turns out to be slow, so that commits overlap, and joins them at the end.
+    /// Runs the first thread that commits the write-ahead journal. It starts more such threads once
+    /// the disk turns out to be slow, so that commits overlap, and joins them at the end.
     fn run_committers(self: &Arc<SyncerShared>) {
         let _stop_syncs = StopSyncsOnDrop(self);
         let mut extra_committers = None;
@@ -268,7 +278,8 @@ impl SyncerShared {
         }
     }
 
-    /// Starts the additional threads that commit the write-ahead journal, so that commits overlap on a slow disk. If a thread cannot be started, fewer do.
+    /// Starts the additional threads that commit the write-ahead journal, so that commits overlap
+    /// on a slow disk. If a thread cannot be started, fewer do.
     fn start_committers(self: &Arc<SyncerShared>) -> Vec<Thread> {
         let spawn = |index| {
             let shared = self.clone();
@@ -282,7 +293,8 @@ impl SyncerShared {
         (1..COMMITS_IN_FLIGHT_MAX).filter_map(spawn).collect()
     }
 
-    /// Commits the write-ahead journal for the queued logs until the syncer stops. Calls `on_slow_disk` after each commit that was slow enough for commits to overlap.
+    /// Commits the write-ahead journal for the queued logs until the syncer stops. Calls
+    /// `on_slow_disk` after each commit that was slow enough for commits to overlap.
     fn run_committer(self: &Arc<SyncerShared>, mut on_slow_disk: impl FnMut()) {
         while let Some(logs) = self.commit_queue.wait_for_commit(&*self.dir.env().clock) {
             self.commit_logs(logs);
@@ -293,7 +305,9 @@ impl SyncerShared {
         }
     }
 
-    /// Group commit: commits the write-ahead journal once for all `logs`, raises their durable ends, and notifies their listeners. Queues the logs that also need a sync of their segments, and schedules background work.
+    /// Group commit: commits the write-ahead journal once for all `logs`, raises their durable
+    /// ends, and notifies their listeners. Queues the logs that also need a sync of their segments,
+    /// and schedules background work.
     fn commit_logs(self: &Arc<SyncerShared>, logs: Vec<Arc<Log>>) {
         // Cleared before the commit begins, so that a later append queues its log again.
         for log in &logs {
@@ -301,7 +315,8 @@ impl SyncerShared {
         }
 
         let commit_result = self.dir.commit_journal();
-        // Nothing is lost if the journal has no disk space, or no descriptor for its next file. The segments are synced instead.
+        // Nothing is lost if the journal has no disk space, or no descriptor for its next file. The
+        // segments are synced instead.
         let is_transient = commit_result.as_ref().is_err_and(LogError::is_transient);
         let failure = if is_transient {
             None
@@ -333,7 +348,9 @@ impl SyncerShared {
             .schedule_after_commit(&self.dir, &mut tracker);
     }
 
-    /// Syncs the segments of queued logs, whose appends have bypassed the write-ahead journal, until the syncer stops. A sync that lacks disk space or a file descriptor is kept for a retry, and its listener learns nothing yet.
+    /// Syncs the segments of queued logs, whose appends have bypassed the write-ahead journal,
+    /// until the syncer stops. A sync that lacks disk space or a file descriptor is kept for a
+    /// retry, and its listener learns nothing yet.
     fn run_segment_syncs(&self) {
         while let Some(log) = self.segment_sync_queue.wait_for_log() {
             log.is_queued_for_sync.store(false, Ordering::Release);
@@ -378,8 +395,9 @@ impl SyncerShared {
         }
     }
 
-    /// Remembers a log whose sync lacked disk space or a file descriptor, for [`Syncer::retry_blocked_syncs`]. The log may already be listed,
-    /// because each append tries again.
+    /// Remembers a log whose sync lacked disk space or a file descriptor, for
+    /// [`Syncer::retry_blocked_syncs`]. The log may already be listed, because each append tries
+    /// again.
     fn remember_blocked_sync(&self, blocked: BlockedSync) {
         let address = Arc::as_ptr(&blocked.log).addr();
         self.blocked_syncs.lock().insert(address, blocked);

@@ -33,7 +33,8 @@ pub(crate) struct Bench {
 
 pub(crate) const TOPIC: Uuid = Uuid::from_u128(77);
 
-/// Appends a client's batch in a test. If it begins a transaction, acts as if the coordinator had verified it.
+/// Appends a client's batch in a test. If it begins a transaction, acts as if the coordinator had
+/// verified it.
 pub(crate) fn produce(
     log: &Log,
     bytes: &[u8],

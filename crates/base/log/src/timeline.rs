@@ -22,8 +22,8 @@ pub(crate) fn run_traced<T>(
     (result, timing.duration)
 }
 
-/// Runs `work`, traces its duration under `name`, and returns its result and timing. If `latency` is given, also records the duration
-/// there.
+/// Runs `work`, traces its duration under `name`, and returns its result and timing. If `latency`
+/// is given, also records the duration there.
 pub(crate) fn run_measured<T>(
     env: &Env,
     name: &'static str,

@@ -14,7 +14,8 @@ use env::{Disk, File};
 /// How much is copied at a time.
 const COPY_STEP_BYTES: u64 = 1 << 20;
 
-/// Saves the bytes in `range` of `source`, which recovery is about to truncate as a torn write, to a new file, and logs that. A failure is only logged, because a node has to start on a full disk.
+/// Saves the bytes in `range` of `source`, which recovery is about to truncate as a torn write, to
+/// a new file, and logs that. A failure is only logged, because a node has to start on a full disk.
 pub(crate) fn save_copy(
     disk: &dyn Disk,
     source: &dyn File,
@@ -34,7 +35,8 @@ pub(crate) fn save_copy(
     }
 }
 
-/// Logs that the bytes of `source_path` from `position` on, which recovery takes for a torn write, were saved to `copy_path`.
+/// Logs that the bytes of `source_path` from `position` on, which recovery takes for a torn write,
+/// were saved to `copy_path`.
 pub(crate) fn log_saved_copy(source_path: &Path, position: u64, copy_path: &Path) {
     tracing::warn!(
         file = %source_path.display(), position, copy = %copy_path.display(),

@@ -44,7 +44,10 @@ pub struct TransactionMarker {
 }
 
 impl Log {
-    /// Begins the verification that the first batch of a transaction needs (KIP-890). `None` if the producer's transaction is already open in this log. Otherwise, ask the transaction's coordinator, and then append the batch with the returned guard in [`AppendOrigin::Transaction`].
+    /// Begins the verification that the first batch of a transaction needs (KIP-890). `None` if the
+    /// producer's transaction is already open in this log. Otherwise, ask the transaction's
+    /// coordinator, and then append the batch with the returned guard in
+    /// [`AppendOrigin::Transaction`].
     pub fn start_verification(
         &self,
         producer: ProducerId,
@@ -55,7 +58,8 @@ impl Log {
         writer.producers.start_verification(producer, epoch)
     }
 
-    /// Checks whether a transactional batch of this producer could be appended now: its transaction is already open in this log, or `verification` by the coordinator is still valid.
+    /// Checks whether a transactional batch of this producer could be appended now: its transaction
+    /// is already open in this log, or `verification` by the coordinator is still valid.
     pub fn check_transaction(
         &self,
         producer: ProducerId,
@@ -78,8 +82,9 @@ impl Log {
     /// Writes the marker that ends a transaction.
     ///
     /// A marker is written even if the producer has no open transaction here. In version 2, a
-    /// repeated marker is recognized by its epoch: nothing is written, and the result is a duplicate
-    /// whose last offset is the end of the log, so that waiting for it includes the first marker.
+    /// repeated marker is recognized by its epoch: nothing is written, and the result is a
+    /// duplicate whose last offset is the end of the log, so that waiting for it includes the first
+    /// marker.
     pub fn append_marker(
         &self,
         marker: &TransactionMarker,
@@ -136,7 +141,9 @@ impl Log {
         })
     }
 
-    /// The last stable offset if only *internal* transactions count: those that the broker runs for clients of protocols other than Kafka's. Transactions of Kafka producers do not hold it back.
+    /// The last stable offset if only *internal* transactions count: those that the broker runs for
+    /// clients of protocols other than Kafka's. Transactions of Kafka producers do not hold it
+    /// back.
     #[must_use]
     pub fn internal_last_stable_offset(&self, high_watermark: Offset) -> Offset {
         // This call also forgets the transactions whose markers are below the high watermark.
@@ -149,7 +156,8 @@ impl Log {
         })
     }
 
-    /// Whether the broker has run a transaction here for a client of another protocol, as far as the producer state remembers.
+    /// Whether the broker has run a transaction here for a client of another protocol, as far as
+    /// the producer state remembers.
     #[must_use]
     pub fn has_internal_transactions(&self) -> bool {
         self.writer.lock().producers.has_internal_transactions()
@@ -172,7 +180,8 @@ impl Log {
         self.find_aborted(from, to, DiskWait::Allowed)
     }
 
-    /// The aborted transactions with records in `from..to`, without waiting for the disk. Returns `None` if it would have to.
+    /// The aborted transactions with records in `from..to`, without waiting for the disk. Returns
+    /// `None` if it would have to.
     pub fn cached_aborted_transactions(
         &self,
         from: Offset,
@@ -185,7 +194,8 @@ impl Log {
         }
     }
 
-    /// Finds the aborted transactions with records in `from..to`. Tries again if the search failed while the segments were replaced.
+    /// Finds the aborted transactions with records in `from..to`. Tries again if the search failed
+    /// while the segments were replaced.
     fn find_aborted(
         &self,
         from: Offset,
@@ -198,8 +208,8 @@ impl Log {
         loop {
             let segments = self.segments.load();
             let result = self.search_aborted(&segments, from, to, wait);
-            // If the segments were replaced in the meantime, their files may be gone. Try again with
-            // the new ones.
+            // If the segments were replaced in the meantime, their files may be gone. Try again
+            // with the new ones.
             if result.is_ok() || Arc::ptr_eq(&segments, &self.segments.load()) {
                 return self.queue_scrub_on_damage(result);
             }

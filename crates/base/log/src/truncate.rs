@@ -53,7 +53,10 @@ struct TruncationPlan {
 }
 
 impl Log {
-    /// Truncates the log so that it ends at `target`. It ends earlier if `target` is inside a batch, or if compaction left nothing right before it. Removes nothing if the log already ends at or before `target`. Fails if `target` is before the log start. Damaged records that are in the way are quarantined and skipped.
+    /// Truncates the log so that it ends at `target`. It ends earlier if `target` is inside a
+    /// batch, or if compaction left nothing right before it. Removes nothing if the log already
+    /// ends at or before `target`. Fails if `target` is before the log start. Damaged records that
+    /// are in the way are quarantined and skipped.
     pub fn truncate_to(&self, target: Offset) -> Result<(), LogError> {
         loop {
             let damage_before = self.damaged_ranges();
@@ -75,7 +78,8 @@ impl Log {
         }
     }
 
-    /// Makes one attempt to truncate the log to the offset `target`. If it finds unknown damage while it prepares, it returns that error and has truncated nothing.
+    /// Makes one attempt to truncate the log to the offset `target`. If it finds unknown damage
+    /// while it prepares, it returns that error and has truncated nothing.
     fn try_truncate(&self, target: Offset) -> Result<(), LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
@@ -114,13 +118,16 @@ impl Log {
             return self.truncate_fully_locked(writer, log_start);
         }
 
-        // The durable end is lowered before the files change, so that no crash leaves it above the log end.
+        // The durable end is lowered before the files change, so that no crash leaves it above the
+        // log end.
         self.lower_ends(&mut writer, plan.end_offset)?;
         self.quarantine_at_replay.store(self.quarantine.load_full());
         self.fence_dir_on_error(self.truncate_files(&mut writer, plan))
     }
 
-    /// Plans a truncation to the offset `target`, without changing anything: finds the new end, and rebuilds the last segment's indexes and the producer state there. Returns `None` if there is nothing to truncate.
+    /// Plans a truncation to the offset `target`, without changing anything: finds the new end, and
+    /// rebuilds the last segment's indexes and the producer state there. Returns `None` if there is
+    /// nothing to truncate.
     fn plan_truncation(&self, target: Offset) -> Result<Option<TruncationPlan>, LogError> {
         let disk = &*self.env.disk;
         let segments = self.segments.load_full();
@@ -174,7 +181,8 @@ impl Log {
         active_segment
             .set_damaged_regions(quarantine.damaged_regions(truncated_segment.base_offset));
         let index_interval_bytes = self.config.load().index_interval_bytes;
-        // The active segment's indexes are in memory. Those of a sealed one come from files without a checksum.
+        // The active segment's indexes are in memory. Those of a sealed one come from files without
+        // a checksum.
         let trust = if removed_segments.is_empty() {
             IndexTrust::Trusted
         } else {
@@ -236,7 +244,9 @@ impl Log {
         }))
     }
 
-    /// The first step of a truncation: lowers the log end, the durable end and the recovery point to `end`, and records that in the write-ahead journal, so that nothing after it counts as durable. Restores the old state if that fails, as on a full disk.
+    /// The first step of a truncation: lowers the log end, the durable end and the recovery point
+    /// to `end`, and records that in the write-ahead journal, so that nothing after it counts as
+    /// durable. Restores the old state if that fails, as on a full disk.
     fn lower_ends(&self, writer: &mut LogWriter, end: Offset) -> Result<(), LogError> {
         let old_log_end = self.log_end();
         let old_durable_end = self.durable_end();
@@ -265,7 +275,9 @@ impl Log {
         result
     }
 
-    /// Carries out a planned truncation: removes the later segments and snapshots, shortens and syncs the last segment, and installs the new producer and transaction state. If this fails, files may be partly truncated, so the caller must stop all writes to the log directory.
+    /// Carries out a planned truncation: removes the later segments and snapshots, shortens and
+    /// syncs the last segment, and installs the new producer and transaction state. If this fails,
+    /// files may be partly truncated, so the caller must stop all writes to the log directory.
     fn truncate_files(&self, writer: &mut LogWriter, plan: TruncationPlan) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         let TruncationPlan {
@@ -339,7 +351,9 @@ impl Log {
         }
     }
 
-    /// Rebuilds the producer state at the offset `end` for a truncation, from the last usable snapshot and the batches after it. Also returns the paths of the snapshots after `end`, which have to be removed.
+    /// Rebuilds the producer state at the offset `end` for a truncation, from the last usable
+    /// snapshot and the batches after it. Also returns the paths of the snapshots after `end`,
+    /// which have to be removed.
     fn rebuild_producers_at(
         &self,
         segments: &[Arc<Segment>],
@@ -418,7 +432,11 @@ pub(crate) enum IndexTrust {
     Unverified,
 }
 
-/// Initializes an empty `segment` from the entries of `index` for the batches before the offset `end` and the position `size`, so that the caller only has to read the headers after them. The last entry is left out, because that read adds it again. Leaves the segment empty if that entry does not point to a batch, or if the batches contradict the greatest timestamp of an unverified index.
+/// Initializes an empty `segment` from the entries of `index` for the batches before the offset
+/// `end` and the position `size`, so that the caller only has to read the headers after them. The
+/// last entry is left out, because that read adds it again. Leaves the segment empty if that entry
+/// does not point to a batch, or if the batches contradict the greatest timestamp of an unverified
+/// index.
 pub(crate) fn resume_from_index(
     segment: &Segment,
     file: &dyn File,

@@ -37,12 +37,13 @@ pub enum AppendOrigin {
     /// A coordinator of this broker. It may write control records, and its sequence numbers are not
     /// checked.
     Coordinator,
-    /// A group coordinator of this broker, with the first offsets that a transaction commits in this
-    /// log. The transaction's coordinator was asked.
+    /// A group coordinator of this broker, with the first offsets that a transaction commits in
+    /// this log. The transaction's coordinator was asked.
     TransactionOffsets(VerificationGuard),
     /// The broker itself.
     Internal,
-    /// The broker, with copies of delayed records. They were accepted before, so no size limit applies.
+    /// The broker, with copies of delayed records. They were accepted before, so no size limit
+    /// applies.
     Delay,
 }
 
@@ -52,7 +53,8 @@ impl AppendOrigin {
         matches!(self, AppendOrigin::Client | AppendOrigin::Transaction(_))
     }
 
-    /// The guard that shows that the transaction coordinator was asked, if the batch begins a transaction in this log.
+    /// The guard that shows that the transaction coordinator was asked, if the batch begins a
+    /// transaction in this log.
     pub(crate) fn verification(self) -> Option<VerificationGuard> {
         match self {
             AppendOrigin::Transaction(verification)
@@ -85,7 +87,8 @@ const REJECTED_RECORDS_MAX: usize = 100;
 pub(crate) struct PreparedBatch<'a> {
     /// The header as it will be written.
     pub header: BatchHeader,
-    /// The encoded header, of which the first `header_len` bytes are written. `rest` has the batch's remaining bytes.
+    /// The encoded header, of which the first `header_len` bytes are written. `rest` has the
+    /// batch's remaining bytes.
     header_bytes: [u8; HEADER_LEN],
     header_len: usize,
     rest: Cow<'a, [u8]>,
@@ -95,7 +98,8 @@ pub(crate) struct PreparedBatch<'a> {
 pub(crate) type PreparedBatches<'a> = SmallVec<[PreparedBatch<'a>; 1]>;
 
 impl<'a> PreparedBatch<'a> {
-    /// A batch that is written as it was received. Only its first bytes, which have the base offset and leader epoch, are replaced.
+    /// A batch that is written as it was received. Only its first bytes, which have the base offset
+    /// and leader epoch, are replaced.
     fn verbatim(batch: &Batch<'a>) -> PreparedBatch<'a> {
         PreparedBatch {
             header: batch.header,
@@ -126,7 +130,8 @@ impl<'a> PreparedBatch<'a> {
     }
 }
 
-/// Validates the batches of an append and converts them to the form in which they are stored. Only the broker itself may append several at once, and only if the later ones have no producer id.
+/// Validates the batches of an append and converts them to the form in which they are stored. Only
+/// the broker itself may append several at once, and only if the later ones have no producer id.
 pub(crate) fn prepare_batches<'a>(
     bytes: &'a [u8],
     origin: AppendOrigin,
@@ -158,7 +163,10 @@ pub(crate) fn prepare_batches<'a>(
     Ok(prepared)
 }
 
-/// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp type and maximum timestamp. Only the records of a client's batch are checked. Those may also lose stamps (headers that the broker vouches for) that are false, and get a header that keeps their ids unique in a log whose offsets were used before.
+/// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp
+/// type and maximum timestamp. Only the records of a client's batch are checked. Those may also
+/// lose stamps (headers that the broker vouches for) that are false, and get a header that keeps
+/// their ids unique in a log whose offsets were used before.
 fn prepare_batch<'a>(
     batch: &Batch<'a>,
     origin: AppendOrigin,
@@ -250,7 +258,8 @@ fn prepare_batch<'a>(
             config,
         )?;
     }
-    // After the checks of size, because the headers that the broker adds do not count against the topic's limit.
+    // After the checks of size, because the headers that the broker adds do not count against the
+    // topic's limit.
     if let Some(with_reuse_headers) = with_reuse_headers {
         let (codec, level) = target_codec.unwrap_or((header.codec(), None));
         prepared = recompress(batch, codec, level, &with_reuse_headers)?;
@@ -271,7 +280,8 @@ fn prepare_batch<'a>(
     Ok(prepared)
 }
 
-/// Sets the attributes and the maximum timestamp of a prepared batch. The checksum covers them, so the whole header is replaced, and not only its first bytes.
+/// Sets the attributes and the maximum timestamp of a prepared batch. The checksum covers them, so
+/// the whole header is replaced, and not only its first bytes.
 fn rewrite_header(
     prepared: &mut PreparedBatch<'_>,
     original: &Batch<'_>,
@@ -316,7 +326,8 @@ fn rewrite_header(
     }
 }
 
-/// Returns the batch's uncompressed records. Fails if they exceed the topic's limit on the decompressed size.
+/// Returns the batch's uncompressed records. Fails if they exceed the topic's limit on the
+/// decompressed size.
 fn decompress_records<'a>(
     batch: &Batch<'a>,
     config: &LogConfig,
@@ -326,7 +337,8 @@ fn decompress_records<'a>(
         .map_err(|error| codec_error(&error, bytes_max))
 }
 
-/// Builds the batch to write from the header of `batch` and the uncompressed records in `section`, compressed with `codec`.
+/// Builds the batch to write from the header of `batch` and the uncompressed records in `section`,
+/// compressed with `codec`.
 fn recompress<'a>(
     batch: &Batch<'_>,
     codec: Codec,
@@ -345,9 +357,12 @@ fn recompress<'a>(
     })
 }
 
-/// The bytes by which a batch may exceed `max.message.bytes`, because the broker has added headers to a copy of its record: the id of the original, or the history of an AMQP dead letter. Looks only at the first record of an uncompressed batch.
+/// The bytes by which a batch may exceed `max.message.bytes`, because the broker has added headers
+/// to a copy of its record: the id of the original, or the history of an AMQP dead letter. Looks
+/// only at the first record of an uncompressed batch.
 ///
-/// A dead letter that is sent back to its topic arrives like any client's record. A client that writes these headers itself gains no more than these bytes.
+/// A dead letter that is sent back to its topic arrives like any client's record. A client that
+/// writes these headers itself gains no more than these bytes.
 #[must_use]
 pub fn copied_record_allowance(batch: &[u8], config: &LogConfig) -> usize {
     const ALLOWANCE_BY_HEADER: [(&str, usize); 2] = [
@@ -386,7 +401,8 @@ fn check_size(size: usize, origin: AppendOrigin, config: &LogConfig) -> Result<(
     Ok(())
 }
 
-/// Checks the record count and the producer fields of a header. For a client, also rejects control batches, a transactional batch without a producer id, and a base offset other than 0.
+/// Checks the record count and the producer fields of a header. For a client, also rejects control
+/// batches, a transactional batch without a producer id, and a base offset other than 0.
 fn check_header(header: &BatchHeader, origin: AppendOrigin) -> Result<(), AppendError> {
     if header.record_count <= 0 {
         return Err(AppendError::invalid("the batch has no records"));
@@ -436,7 +452,8 @@ fn check_header(header: &BatchHeader, origin: AppendOrigin) -> Result<(), Append
     Ok(())
 }
 
-/// Converts the error of a malformed batch into an append error, which names the faulty record if one is to blame.
+/// Converts the error of a malformed batch into an append error, which names the faulty record if
+/// one is to blame.
 fn invalid_record_error(error: &RecordError) -> AppendError {
     let index = match error {
         RecordError::TooFew { .. }
@@ -459,7 +476,8 @@ fn invalid_record_error(error: &RecordError) -> AppendError {
     AppendError::InvalidRecord { message, records }
 }
 
-/// The error for a batch that a compacted topic rejects. It lists the first records that have no key. `section` has the uncompressed records.
+/// The error for a batch that a compacted topic rejects. It lists the first records that have no
+/// key. `section` has the uncompressed records.
 fn missing_keys_error(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     let records = batch
         .records(section)
@@ -477,7 +495,8 @@ fn missing_keys_error(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     }
 }
 
-/// Rejects a compressed batch with a record that is larger than `max.decompressed.message.bytes`. `section` has the uncompressed records.
+/// Rejects a compressed batch with a record that is larger than `max.decompressed.message.bytes`.
+/// `section` has the uncompressed records.
 fn check_decompressed_sizes(
     batch: &Batch<'_>,
     section: &[u8],
@@ -501,14 +520,17 @@ fn check_decompressed_sizes(
     }
 }
 
-/// The range in which the current time lies. The two ends differ while the clocks of a cluster disagree.
+/// The range in which the current time lies. The two ends differ while the clocks of a cluster
+/// disagree.
 #[derive(Clone, Copy)]
 pub(crate) struct ClockBounds {
     pub earliest: Timestamp,
     pub latest: Timestamp,
 }
 
-/// Rejects a batch with timestamps too far in the past or the future, and lists the records that have them. `now` is a range, because the clocks of a cluster may disagree. Records without a timestamp pass.
+/// Rejects a batch with timestamps too far in the past or the future, and lists the records that
+/// have them. `now` is a range, because the clocks of a cluster may disagree. Records without a
+/// timestamp pass.
 fn check_timestamps(
     batch: &Batch<'_>,
     section: &[u8],

@@ -34,7 +34,8 @@ impl From<io::Error> for WalkError {
     }
 }
 
-/// Reports damage at `position` if a batch that begins at `offset` cannot follow one that ends at `previous_end`.
+/// Reports damage at `position` if a batch that begins at `offset` cannot follow one that ends at
+/// `previous_end`.
 pub(crate) fn check_offset_order(
     position: u32,
     previous_end: Offset,
@@ -98,7 +99,8 @@ impl<'a> BufferedWalk<'a> {
         }
     }
 
-    /// Skips damaged regions and reads the header of the next batch, without advancing past it. Returns the batch's position, header and size, or `None` at the limit.
+    /// Skips damaged regions and reads the header of the next batch, without advancing past it.
+    /// Returns the batch's position, header and size, or `None` at the limit.
     fn peek_header(&mut self) -> Result<Option<(u32, BatchHeader, u32)>, WalkError> {
         self.position = skip_damaged_regions(&self.damaged_regions, self.position);
         let position = self.position;
@@ -112,7 +114,8 @@ impl<'a> BufferedWalk<'a> {
         Ok(Some((position, header, size)))
     }
 
-    /// Returns the file's bytes from the current position on: at least `min_len`, or all up to the limit. Reads from the file only if the buffer does not have them.
+    /// Returns the file's bytes from the current position on: at least `min_len`, or all up to the
+    /// limit. Reads from the file only if the buffer does not have them.
     fn fill_buffer(&mut self, min_len: usize) -> Result<&[u8], WalkError> {
         let remaining = to_usize(self.limit.saturating_sub(self.position));
         let buffer_index = to_usize(self.position.saturating_sub(self.buffer_position));
@@ -152,7 +155,9 @@ impl<'a> HeaderWalk<'a> {
         })
     }
 
-    /// Starts iterating over batch headers at the offset index entry `hint`, if the batch that it names really begins there, and otherwise at the position `start`. A damaged index therefore only costs time.
+    /// Starts iterating over batch headers at the offset index entry `hint`, if the batch that it
+    /// names really begins there, and otherwise at the position `start`. A damaged index therefore
+    /// only costs time.
     pub fn from_index_hint(
         file: &'a dyn File,
         base_offset: Offset,
@@ -163,7 +168,8 @@ impl<'a> HeaderWalk<'a> {
         if let Some(hint) = hint.filter(|hint| hint.position > start && hint.position < limit) {
             let mut walk = HeaderWalk::new(file, hint.position, limit);
             let header = match walk.0.fill_buffer(HEADER_LEN) {
-                // The read must not wait for the disk, so it is not known yet whether the entry is right. The first step returns the same error.
+                // The read must not wait for the disk, so it is not known yet whether the entry is
+                // right. The first step returns the same error.
                 Err(error) if error.would_block() => return walk,
                 bytes => bytes.ok().and_then(|bytes| BatchHeader::parse(bytes).ok()),
             };
@@ -187,7 +193,8 @@ impl<'a> HeaderWalk<'a> {
             return Ok(None);
         };
         self.0.position += size;
-        // After a large batch, the next is likely to be large too. Its header mostly lies in one page, and a full read takes two.
+        // After a large batch, the next is likely to be large too. Its header mostly lies in one
+        // page, and a full read takes two.
         self.0.read_bytes_min = if to_usize(size) > HEADER_READ_BYTES {
             HEADER_LEN
         } else {
@@ -221,7 +228,8 @@ impl<'a> BatchWalk<'a> {
         })
     }
 
-    /// Returns the next batch of the file and its position, after verifying its checksum. `None` at the limit.
+    /// Returns the next batch of the file and its position, after verifying its checksum. `None` at
+    /// the limit.
     pub fn next(&mut self) -> Result<Option<(u32, Batch<'_>)>, WalkError> {
         let Some((position, _, size)) = self.0.peek_header()? else {
             return Ok(None);
@@ -238,7 +246,8 @@ impl<'a> BatchWalk<'a> {
     }
 }
 
-/// The size of the batch at `position`. Reports damage if its header declares more than the `remaining` bytes of the file.
+/// The size of the batch at `position`. Reports damage if its header declares more than the
+/// `remaining` bytes of the file.
 fn checked_batch_size(
     header: &BatchHeader,
     position: u32,

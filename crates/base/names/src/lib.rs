@@ -1,7 +1,8 @@
 //! Hierarchical names such as the MQTT topic `plant/7/temp`, and filters that select them.
 //!
-//! A slash separates levels, and a level may be empty. In a filter, `+` stands for one level, and a final `#` for any number of levels,
-//! also none. This is MQTT's syntax. Another [`TopicSyntax`] has other characters for the same.
+//! A slash separates levels, and a level may be empty. In a filter, `+` stands for one level, and a
+//! final `#` for any number of levels, also none. This is MQTT's syntax. Another [`TopicSyntax`]
+//! has other characters for the same.
 
 mod pattern;
 mod rules;

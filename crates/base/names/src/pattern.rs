@@ -2,7 +2,8 @@
 
 use crate::syntax::{Level, MqttSyntax, TopicSyntax, covers, levels};
 
-/// A filter in which the level `%u` stands for a user, and `%c` for a client id. Its wildcards also cover `$`.
+/// A filter in which the level `%u` stands for a user, and `%c` for a client id. Its wildcards also
+/// cover `$`.
 ///
 /// Both values are always one level without wildcards, whatever characters they have.
 #[derive(Clone, Copy, Debug)]
@@ -22,13 +23,15 @@ impl<'a> AclPattern<'a> {
         self.covers_in::<MqttSyntax>(filter)
     }
 
-    /// Whether the pattern selects every name that a filter selects, with both written in the syntax `S`.
+    /// Whether the pattern selects every name that a filter selects, with both written in the
+    /// syntax `S`.
     #[must_use]
     pub fn covers_in<S: TopicSyntax>(self, filter: &str) -> bool {
         covers::<S>(self.levels::<S>(), levels::<S>(filter))
     }
 
-    /// Whether a text can be a pattern. A placeholder inside a level would silently be ordinary text.
+    /// Whether a text can be a pattern. A placeholder inside a level would silently be ordinary
+    /// text.
     #[must_use]
     pub fn is_valid(text: &str) -> bool {
         let is_mixed =
@@ -36,7 +39,8 @@ impl<'a> AclPattern<'a> {
         crate::rules::is_valid_filter(text) && !text.split('/').any(is_mixed)
     }
 
-    /// Splits the pattern into its topic levels, with the user name in place of `%u` and the client id in place of `%c`.
+    /// Splits the pattern into its topic levels, with the user name in place of `%u` and the client
+    /// id in place of `%c`.
     fn levels<S: TopicSyntax>(self) -> impl Iterator<Item = Level<'a>> {
         levels::<S>(self.text).map(move |level| match level {
             Level::Exact("%u") => Level::Exact(self.user),

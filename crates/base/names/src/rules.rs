@@ -8,7 +8,8 @@ pub const NAME_BYTES_MAX: usize = 65_535;
 /// The most levels, as in Mosquitto. The trie recurses once for each.
 pub const LEVELS_MAX: usize = 200;
 
-/// Whether a string is valid in MQTT. Some clients close their connection over a control character or a Unicode non-character.
+/// Whether a string is valid in MQTT. Some clients close their connection over a control character
+/// or a Unicode non-character.
 #[must_use]
 pub fn is_valid_mqtt_string(text: &str) -> bool {
     let is_forbidden = |character: char| {
@@ -55,7 +56,8 @@ pub fn matches(filter: &str, name: &str) -> bool {
     MqttSyntax::matches(filter, name)
 }
 
-/// The prefix that all MQTT topics selected by a filter begin with: the filter up to its first wildcard, without the slash before it.
+/// The prefix that all MQTT topics selected by a filter begin with: the filter up to its first
+/// wildcard, without the slash before it.
 #[must_use]
 pub fn literal_prefix(filter: &str) -> &str {
     let literal = filter.split(['+', '#']).next().unwrap_or_default();
@@ -66,7 +68,8 @@ pub fn literal_prefix(filter: &str) -> &str {
     }
 }
 
-/// Whether an MQTT filter may select a topic below a prefix, or the topic before the prefix's final slash.
+/// Whether an MQTT filter may select a topic below a prefix, or the topic before the prefix's final
+/// slash.
 #[must_use]
 pub fn overlaps_prefix(filter: &str, prefix: &str) -> bool {
     let below = prefix

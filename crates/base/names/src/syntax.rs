@@ -1,4 +1,5 @@
-//! The separators and wildcards of a protocol's names and filters, and how filters compare under them.
+//! The separators and wildcards of a protocol's names and filters, and how filters compare under
+//! them.
 
 /// How a protocol writes names and filters.
 pub trait TopicSyntax: Sized {
@@ -11,7 +12,8 @@ pub trait TopicSyntax: Sized {
     /// Whether the wildcard for all further levels also matches if there are none.
     const MULTI_LEVEL_MATCHES_PARENT: bool;
 
-    /// How many of a name's first levels are hidden from wildcards, so that a filter has to spell them out.
+    /// How many of a name's first levels are hidden from wildcards, so that a filter has to spell
+    /// them out.
     fn hidden_levels(name: &str) -> usize;
 
     /// Whether a filter selects a name.
@@ -21,7 +23,8 @@ pub trait TopicSyntax: Sized {
         first.all(|level| matches!(level, Level::Exact(_))) && Self::covers(filter, name)
     }
 
-    /// Whether `wide` selects every name that `narrow` selects. Ignores [`TopicSyntax::hidden_levels`].
+    /// Whether `wide` selects every name that `narrow` selects. Ignores
+    /// [`TopicSyntax::hidden_levels`].
     #[must_use]
     fn covers(wide: &str, narrow: &str) -> bool {
         covers::<Self>(levels::<Self>(wide), levels::<Self>(narrow))
@@ -72,7 +75,8 @@ pub(crate) fn levels<S: TopicSyntax>(filter: &str) -> impl Iterator<Item = Level
         })
 }
 
-/// Whether the topic filter with the levels `wide` selects every topic that the filter with the levels `narrow` selects.
+/// Whether the topic filter with the levels `wide` selects every topic that the filter with the
+/// levels `narrow` selects.
 pub(crate) fn covers<'a, S: TopicSyntax>(
     mut wide: impl Iterator<Item = Level<'a>>,
     mut narrow: impl Iterator<Item = Level<'a>>,

@@ -20,7 +20,8 @@ pub struct FilterTrie<T, S = MqttSyntax> {
     syntax: PhantomData<S>,
 }
 
-/// The children of a node, by level. Most nodes have one child or none, and a table would take several times their memory.
+/// The children of a node, by level. Most nodes have one child or none, and a table would take
+/// several times their memory.
 #[derive(Debug)]
 enum Children<T, S> {
     None,
@@ -52,12 +53,15 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
             && matches!(self.children, Children::None)
     }
 
-    /// Calls `change` with the slot of a filter's value, so that it can read, add, change or remove the value. Returns its result.
+    /// Calls `change` with the slot of a filter's value, so that it can read, add, change or remove
+    /// the value. Returns its result.
     pub fn update<R>(&mut self, filter: &str, change: impl FnOnce(&mut Option<T>) -> R) -> R {
         self.update_below(Some(filter), change)
     }
 
-    /// Walks down `path`, the levels of a topic filter that remain below this node, and calls `change` with the slot of that filter's value. Creates missing nodes, and removes those that end up empty.
+    /// Walks down `path`, the levels of a topic filter that remain below this node, and calls
+    /// `change` with the slot of that filter's value. Creates missing nodes, and removes those that
+    /// end up empty.
     fn update_below<R>(
         &mut self,
         path: Option<&str>,
@@ -100,7 +104,9 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
         self.for_each_match_below(Some(name), S::hidden_levels(name), visit);
     }
 
-    /// Calls `visit` with the value of each topic filter below this node that matches `path`, the remaining levels of a topic. Wildcards do not match the next `hidden_levels` levels, such as MQTT's leading `$SYS`.
+    /// Calls `visit` with the value of each topic filter below this node that matches `path`, the
+    /// remaining levels of a topic. Wildcards do not match the next `hidden_levels` levels, such as
+    /// MQTT's leading `$SYS`.
     fn for_each_match_below<'a>(
         &'a self,
         path: Option<&str>,
@@ -138,7 +144,8 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
         path.map_or(child.value.as_ref(), |path| child.get(path))
     }
 
-    /// Whether any of its topic filters may select a topic below `prefix`, or the topic before the prefix's final separator.
+    /// Whether any of its topic filters may select a topic below `prefix`, or the topic before the
+    /// prefix's final separator.
     #[must_use]
     pub fn overlaps_prefix(&self, prefix: &str) -> bool {
         let Some((level, prefix)) = prefix.split_once(char::from(S::SEPARATOR)) else {
@@ -171,7 +178,8 @@ impl<T, S: TopicSyntax> Children<T, S> {
         }
     }
 
-    /// Adds a child for a topic level that has none. A single child is stored inline, and a second one creates the map.
+    /// Adds a child for a topic level that has none. A single child is stored inline, and a second
+    /// one creates the map.
     fn insert(&mut self, level: &str, child: FilterTrie<T, S>) {
         let mut map = match std::mem::replace(self, Children::None) {
             Children::None => return *self = Children::One(Box::new((level.into(), child))),

@@ -62,7 +62,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Returns the uncompressed record section. It is borrowed if the batch is not compressed. Otherwise it is decompressed, which fails if the result exceeds `bytes_max`.
+    /// Returns the uncompressed record section. It is borrowed if the batch is not compressed.
+    /// Otherwise it is decompressed, which fails if the result exceeds `bytes_max`.
     pub fn uncompressed_records(&self, bytes_max: usize) -> Result<Cow<'a, [u8]>, CodecError> {
         match self.header.codec() {
             Codec::None => Ok(Cow::Borrowed(self.record_section())),
@@ -77,7 +78,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether a batch has a producer id from the range that is reserved for the broker's own protocol gateways. It reads nothing else.
+/// Whether a batch has a producer id from the range that is reserved for the broker's own protocol
+/// gateways. It reads nothing else.
 #[must_use]
 #[inline]
 pub fn has_reserved_producer(batch: &[u8]) -> bool {
@@ -87,7 +89,8 @@ pub fn has_reserved_producer(batch: &[u8]) -> bool {
     id.is_some_and(|id| ProducerId(i64::from_be_bytes(*id)).is_reserved())
 }
 
-/// Returns a copy of a batch with the given producer id, epoch and base sequence, and a new checksum.
+/// Returns a copy of a batch with the given producer id, epoch and base sequence, and a new
+/// checksum.
 pub fn with_producer(
     batch: &[u8],
     id: ProducerId,
@@ -104,7 +107,8 @@ pub fn with_producer(
     Ok(with_header(&batch, &header))
 }
 
-/// Returns a copy of a batch that is marked as transactional, with the given producer id, epoch and base sequence, and a new checksum.
+/// Returns a copy of a batch that is marked as transactional, with the given producer id, epoch and
+/// base sequence, and a new checksum.
 pub fn with_transactional_producer(
     batch: &[u8],
     id: ProducerId,

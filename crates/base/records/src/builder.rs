@@ -232,7 +232,8 @@ impl BatchBuilder {
         Ok(assemble(header, self.level, &self.records)?.into())
     }
 
-    /// Begins a record: updates the batch header, and encodes the record up to its value into `scratch`. The caller adds the headers and calls `finish_record`.
+    /// Begins a record: updates the batch header, and encodes the record up to its value into
+    /// `scratch`. The caller adds the headers and calls `finish_record`.
     fn begin_record(
         &mut self,
         offset_delta: i32,
@@ -264,7 +265,8 @@ impl BatchBuilder {
         self.put_bytes(value);
     }
 
-    /// Finishes the record in `scratch`: appends its length and its bytes to the record section. If a size exceeds 32 bits, `build` later fails.
+    /// Finishes the record in `scratch`: appends its length and its bytes to the record section. If
+    /// a size exceeds 32 bits, `build` later fails.
     fn finish_record(&mut self) {
         match i32::try_from(self.scratch.len()) {
             Ok(len) => {

@@ -1,4 +1,5 @@
-//! Reads numbers and byte strings from the front of untrusted bytes. Big-endian, like Kafka's formats.
+//! Reads numbers and byte strings from the front of untrusted bytes. Big-endian, like Kafka's
+//! formats.
 
 /// The bytes that are not read yet. Each method returns `None` if too few of them are left.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! The delivery state of a partition that a share group consumes as a queue.
 //!
-//! Plain data. The leader of the partition and the coordinator that stores the state exchange it, so both
-//! the state machines and the client between nodes need these types.
+//! Plain data. The leader of the partition and the coordinator that stores the state exchange it,
+//! so both the state machines and the client between nodes need these types.
 
 use std::ops::Range;
 
@@ -33,7 +33,8 @@ pub struct QueueId {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub enum RecordDeliveryState {
-    /// This many deliveries have failed, and there will be another. If the hold is a lease, the last delivery may still succeed.
+    /// This many deliveries have failed, and there will be another. If the hold is a lease, the
+    /// last delivery may still succeed.
     Failed(i16, Option<Hold>),
     /// Discarded after this many deliveries. The dead-letter topic may not have the record yet.
     Dead(i16),
@@ -46,7 +47,8 @@ pub enum RecordDeliveryState {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub struct Hold {
-    /// Identifies the lease, or is 0 for the wait before a retry. A lease that replaces another within one delivery has a higher token.
+    /// Identifies the lease, or is 0 for the wait before a retry. A lease that replaces another
+    /// within one delivery has a higher token.
     pub token: i64,
     /// When it ends.
     pub until: Timestamp,
@@ -61,8 +63,8 @@ pub struct StateRange {
     pub progress: RecordDeliveryState,
 }
 
-/// The first and last offset, delivery state and delivery count of Kafka's state batch. Then the token and the end of
-/// a [`Hold`], or zeros.
+/// The first and last offset, delivery state and delivery count of Kafka's state batch. Then the
+/// token and the end of a [`Hold`], or zeros.
 pub type StateBatchFields = (i64, i64, i8, i16, (i64, i64));
 
 /// Kafka's delivery states.
@@ -72,7 +74,9 @@ const ARCHIVING: i8 = 3;
 const ARCHIVED: i8 = 4;
 
 impl StateRange {
-    /// Decodes a share group's state batch (KIP-932): first and last offset, delivery state and delivery count. Walser adds a hold, which keeps the records from being delivered: the token and end time of a lease or a retry delay, or zeros.
+    /// Decodes a share group's state batch (KIP-932): first and last offset, delivery state and
+    /// delivery count. Walser adds a hold, which keeps the records from being delivered: the token
+    /// and end time of a lease or a retry delay, or zeros.
     ///
     /// Returns `None` if the fields are invalid.
     #[must_use]
@@ -94,7 +98,9 @@ impl StateRange {
             .then_some(StateRange { offsets, progress })
     }
 
-    /// Encodes the range as a share group's state batch (KIP-932): first and last offset, delivery state and delivery count. Then come the token and end time of the lease or retry delay that holds the records back, or zeros.
+    /// Encodes the range as a share group's state batch (KIP-932): first and last offset, delivery
+    /// state and delivery count. Then come the token and end time of the lease or retry delay that
+    /// holds the records back, or zeros.
     #[must_use]
     pub fn to_fields(&self) -> StateBatchFields {
         let (state, delivery_count, hold) = match self.progress {
@@ -161,9 +167,11 @@ impl QueueState {
 /// What a coordinator is asked to do with the state of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum StateOperation {
-    /// Forgets all progress and sets the start. Without a state epoch, the coordinator chooses the next one.
+    /// Forgets all progress and sets the start. Without a state epoch, the coordinator chooses the
+    /// next one.
     Reset,
-    /// Returns the state to a leader and fences earlier leaders. Creates the state if there is none.
+    /// Returns the state to a leader and fences earlier leaders. Creates the state if there is
+    /// none.
     Open,
     /// Adds progress.
     Write,

@@ -326,7 +326,9 @@ impl BatchHeader {
         })
     }
 
-    /// Returns the error for bytes that are shorter than a v2 header. A batch in an old format may be that short, so if the magic byte is there, this reports the old format rather than a truncated batch.
+    /// Returns the error for bytes that are shorter than a v2 header. A batch in an old format may
+    /// be that short, so if the magic byte is there, this reports the old format rather than a
+    /// truncated batch.
     fn short_header_error(bytes: &[u8]) -> BatchError {
         match bytes
             .get(MAGIC)

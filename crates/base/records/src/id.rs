@@ -1,7 +1,7 @@
 //! The id of a record whose producer has given it none.
 //!
-//! The id is derived from the record's location (topic, partition, offset) and content. A copy of the record, such as a dead letter,
-//! has the original's id in a header.
+//! The id is derived from the record's location (topic, partition, offset) and content. A copy of
+//! the record, such as a dead letter, has the original's id in a header.
 
 use ring::digest::{Context, SHA256};
 
@@ -19,7 +19,8 @@ pub const OFFSET_REUSE_HEADER: &str = "walser-reused";
 /// Separates the derived id from the checksum in a full id.
 const SEPARATOR: char = '-';
 
-/// Derives an id from a record's topic, partition, offset and timestamp. RocketMQ's consumers and the command line get this id.
+/// Derives an id from a record's topic, partition, offset and timestamp. RocketMQ's consumers and
+/// the command line get this id.
 #[must_use]
 pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
     format!(
@@ -28,9 +29,12 @@ pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> S
     )
 }
 
-/// Builds a record's full id: `position_id`, which is derived from its topic, partition, offset and timestamp, followed by 64 bits of the SHA-256 of its key, value and headers.
+/// Builds a record's full id: `position_id`, which is derived from its topic, partition, offset and
+/// timestamp, followed by 64 bits of the SHA-256 of its key, value and headers.
 ///
-/// The content is needed because a topic that was recreated or recovered can have another record at the same offset, with the same timestamp from its producer. A CRC would not do: it is the same for all values of one length that end with their own CRC.
+/// The content is needed because a topic that was recreated or recovered can have another record at
+/// the same offset, with the same timestamp from its producer. A CRC would not do: it is the same
+/// for all values of one length that end with their own CRC.
 #[must_use]
 pub fn full_id<'a>(
     position_id: &str,
@@ -66,7 +70,9 @@ pub fn is_id_header((name, value): (&[u8], Option<&[u8]>)) -> bool {
         && value.is_some_and(|value| !value.is_empty())
 }
 
-/// Strips the content checksum from a record id of the form `POSITION-CHECKSUM`. The position part encodes topic, timestamp, partition and offset in at least 36 hex digits. Any other text is returned unchanged.
+/// Strips the content checksum from a record id of the form `POSITION-CHECKSUM`. The position part
+/// encodes topic, timestamp, partition and offset in at least 36 hex digits. Any other text is
+/// returned unchanged.
 #[must_use]
 pub fn without_checksum(id: &str) -> &str {
     let is_hex = |text: &str| {

@@ -67,7 +67,8 @@ impl ProducerId {
         self.0 >= Self::FIRST_GATEWAY_ID
     }
 
-    /// The producer id that stands for an idempotency key, given the key's digest. It is used for one batch.
+    /// The producer id that stands for an idempotency key, given the key's digest. It is used for
+    /// one batch.
     #[must_use]
     pub fn for_idempotency_key(digest: [u8; 8]) -> ProducerId {
         ProducerId(i64::from_be_bytes(digest) & i64::MAX | Self::FIRST_IDEMPOTENCY_KEY_ID)
@@ -83,15 +84,16 @@ impl ProducerId {
 impl LeaderEpoch {
     const ERA_BITS: u32 = 20;
 
-    /// The *era* of this epoch, which is its upper bits. The promotion of a mirror begins the next era. Producer ids of earlier eras
-    /// are those of another cluster.
+    /// The *era* of this epoch, which is its upper bits. The promotion of a mirror begins the next
+    /// era. Producer ids of earlier eras are those of another cluster.
     #[must_use]
     #[inline]
     pub fn era(self) -> i16 {
         (self.0 >> Self::ERA_BITS) as i16
     }
 
-    /// The first epoch of the next era. `None` in the last two eras, so that enough epochs remain for elections.
+    /// The first epoch of the next era. `None` in the last two eras, so that enough epochs remain
+    /// for elections.
     #[must_use]
     pub fn first_of_next_era(self) -> Option<LeaderEpoch> {
         let next = i32::from(self.era()) + 1;

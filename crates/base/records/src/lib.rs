@@ -4,7 +4,8 @@
 //! number types that all layers share. Reading a batch never copies it: [`Batch`] borrows the bytes
 //! it was parsed from, and [`Record`] borrows the record section.
 //!
-//! It also has Kafka's hash of keys, and the id that is derived from a record's topic, partition and offset.
+//! It also has Kafka's hash of keys, and the id that is derived from a record's topic, partition
+//! and offset.
 //!
 //! All input is treated as hostile. Every length is checked against the remaining bytes before it
 //! is used, and no declared length determines an allocation.

@@ -309,9 +309,11 @@ pub struct RecordsSummary {
     pub has_stamps: bool,
 }
 
-/// Validates the uncompressed record section of a produced batch: the offset deltas count up from 0, and the record count matches the header.
+/// Validates the uncompressed record section of a produced batch: the offset deltas count up from
+/// 0, and the record count matches the header.
 ///
-/// The summary also says whether a record has a stamp, which is a header that the broker vouches for and so has to check.
+/// The summary also says whether a record has a stamp, which is a header that the broker vouches
+/// for and so has to check.
 pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummary, RecordError> {
     let count = header.record_count;
     if header.last_offset_delta != count.saturating_sub(1).max(0) {

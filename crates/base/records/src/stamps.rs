@@ -1,8 +1,8 @@
 //! Stamps: the fields of a record that the broker vouches for, and that a client cannot write.
 //!
 //! [`table`] lists them. Every way in by which a client chooses header names passes its records
-//! through [`remove_forged_stamps`]. Protocols that build the headers themselves escape or leave out
-//! these names.
+//! through [`remove_forged_stamps`]. Protocols that build the headers themselves escape or leave
+//! out these names.
 //!
 //! A false claim is removed and the record is stored, because programs such as MirrorMaker copy
 //! records with all their headers. Stored records are never checked again.
@@ -54,7 +54,8 @@ pub enum HeaderAction {
 }
 
 impl ProducerIdentity<'_> {
-    /// Decides whether to keep a header that this producer has sent. A stamp is a header that the broker vouches for, so a producer must not forge one. Other headers always stay.
+    /// Decides whether to keep a header that this producer has sent. A stamp is a header that the
+    /// broker vouches for, so a producer must not forge one. Other headers always stay.
     #[must_use]
     pub fn check_header(self, (name, value): Header<'_>) -> HeaderAction {
         match stamp_rule(name) {
@@ -85,7 +86,9 @@ impl ProducerIdentity<'_> {
     }
 }
 
-/// Rewrites a record section without the stamps that its producer has forged. A stamp is a header that the broker vouches for, such as the sender's identity. Returns `None` if nothing has to change. The records must be valid.
+/// Rewrites a record section without the stamps that its producer has forged. A stamp is a header
+/// that the broker vouches for, such as the sender's identity. Returns `None` if nothing has to
+/// change. The records must be valid.
 #[must_use]
 pub fn remove_forged_stamps(
     records: Records<'_>,
@@ -149,7 +152,9 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(bytes);
 }
 
-/// Returns the topics from which the broker has copied the record with these headers, as a dead letter or a retry. There are none for a record that a client has written. A copy without the broker's list of sources has an [`UNKNOWN_SOURCE`].
+/// Returns the topics from which the broker has copied the record with these headers, as a dead
+/// letter or a retry. There are none for a record that a client has written. A copy without the
+/// broker's list of sources has an [`UNKNOWN_SOURCE`].
 pub fn source_topics<'a>(
     headers: impl Iterator<Item = Header<'a>>,
 ) -> impl Iterator<Item = &'a str> {
@@ -177,7 +182,9 @@ pub fn source_topics<'a>(
     list.split_terminator(',')
 }
 
-/// Builds the [`DEAD_LETTER_SOURCES`] header for the dead letter of a record in `topic`: the record's earlier source topics, and then `topic`. A list that gets too long becomes [`UNKNOWN_SOURCE`], so that it cannot keep growing.
+/// Builds the [`DEAD_LETTER_SOURCES`] header for the dead letter of a record in `topic`: the
+/// record's earlier source topics, and then `topic`. A list that gets too long becomes
+/// [`UNKNOWN_SOURCE`], so that it cannot keep growing.
 #[must_use]
 pub fn dead_letter_sources<'a>(
     topic: &'a str,

@@ -32,7 +32,8 @@ pub fn read_u64(bytes: &mut &[u8]) -> Option<u64> {
     read_bounded(bytes, MAX_LEN_I64)
 }
 
-/// Reads an unsigned varint of at most `len_max` bytes, and advances `bytes`. `None` if it is truncated or too long.
+/// Reads an unsigned varint of at most `len_max` bytes, and advances `bytes`. `None` if it is
+/// truncated or too long.
 fn read_bounded(bytes: &mut &[u8], len_max: usize) -> Option<u64> {
     let mut number = 0_u64;
     for index in 0..len_max {
@@ -64,7 +65,8 @@ pub fn write_i64(out: &mut Vec<u8>, number: i64) {
     write_u64(out, zigzag_i64(number));
 }
 
-/// Appends an unsigned varint: seven bits per byte, lowest first, with the top bit set on all but the last.
+/// Appends an unsigned varint: seven bits per byte, lowest first, with the top bit set on all but
+/// the last.
 pub fn write_u64(out: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();

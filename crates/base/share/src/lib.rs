@@ -1,12 +1,15 @@
-//! Per-user limits on a resource that all users share. One user may take nine tenths of what the others leave.
+//! Per-user limits on a resource that all users share. One user may take nine tenths of what the
+//! others leave.
 //!
-//! So a cluster with one user needs no setting, and a user that takes all that it can still leaves room for the next.
+//! So a cluster with one user needs no setting, and a user that takes all that it can still leaves
+//! room for the next.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Whether a user may take `requested` more units of a resource, of which all users together have taken `used` out of `max`. One user may have at most nine tenths of what the others leave.
+/// Whether a user may take `requested` more units of a resource, of which all users together have
+/// taken `used` out of `max`. One user may have at most nine tenths of what the others leave.
 ///
 /// `user_usage` returns how much this user has, and is called only near the limit.
 pub fn fits_user_limit(
@@ -41,7 +44,8 @@ impl UsageByOwner {
         self.by_owner.get(owner).copied().unwrap_or(0)
     }
 
-    /// Whether `requested` more units fit below `max`, and within the owner's per-user limit. Without an owner, only `max` counts.
+    /// Whether `requested` more units fit below `max`, and within the owner's per-user limit.
+    /// Without an owner, only `max` counts.
     #[must_use]
     pub fn has_capacity_for(&self, owner: Option<&str>, requested: usize, max: usize) -> bool {
         match owner {
@@ -50,7 +54,8 @@ impl UsageByOwner {
         }
     }
 
-    /// Adds an amount to the total and to its owner's usage, without checking any limit. An amount without an owner counts only in the total.
+    /// Adds an amount to the total and to its owner's usage, without checking any limit. An amount
+    /// without an owner counts only in the total.
     pub fn add(&mut self, owner: Option<&str>, amount: usize) {
         self.total += amount;
         // An owner without usage gets no entry.
@@ -64,7 +69,8 @@ impl UsageByOwner {
         }
     }
 
-    /// Subtracts an amount that [`UsageByOwner::add`] has counted. An owner whose usage reaches zero is removed.
+    /// Subtracts an amount that [`UsageByOwner::add`] has counted. An owner whose usage reaches
+    /// zero is removed.
     pub fn remove(&mut self, owner: Option<&str>, amount: usize) {
         self.total -= amount;
         let Some(owner) = owner else { return };
@@ -75,7 +81,8 @@ impl UsageByOwner {
     }
 }
 
-/// Returns the values in `by_name` whose names begin with `acl_prefix`, the prefix in an ACL that allows them. Returns nothing if `acl_prefix` is `None`.
+/// Returns the values in `by_name` whose names begin with `acl_prefix`, the prefix in an ACL that
+/// allows them. Returns nothing if `acl_prefix` is `None`.
 pub fn values_with_prefix<'a, T>(
     by_name: &'a BTreeMap<Arc<str>, T>,
     acl_prefix: Option<&'a str>,

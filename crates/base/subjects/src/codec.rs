@@ -1,12 +1,14 @@
 //! Reads and writes the lines of the NATS protocol, for both sides of a connection.
 //!
-//! Nothing is copied or allocated. Subjects are not checked here, but one that is not UTF-8 becomes an invalid one.
+//! Nothing is copied or allocated. Subjects are not checked here, but one that is not UTF-8 becomes
+//! an invalid one.
 
 use crate::message::Message;
 
 /// The longest line, as in nats-server.
 pub const LINE_BYTES_MAX: usize = 4_096;
-/// The longest line with JSON, and the longest of a delivery. A bearer token or the addresses of a large cluster need more room.
+/// The longest line with JSON, and the longest of a delivery. A bearer token or the addresses of a
+/// large cluster need more room.
 pub const JSON_BYTES_MAX: usize = 64 << 10;
 
 /// One operation of a client or a server.
@@ -73,9 +75,11 @@ impl NatsProtocolError {
     }
 }
 
-/// Parses the first operation of the NATS protocol in `bytes`, without copying. If it is incomplete, returns how many bytes it can have at most. `payload_max` includes the headers.
+/// Parses the first operation of the NATS protocol in `bytes`, without copying. If it is
+/// incomplete, returns how many bytes it can have at most. `payload_max` includes the headers.
 pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsProtocolError> {
-    // `CONNECT` and `INFO` carry JSON. `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
+    // `CONNECT` and `INFO` carry JSON. `MSG` and `HMSG` may be long too, because a server adds the
+    // subscription id to the line that a publisher has sent.
     let may_be_long = matches!(
         bytes,
         [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]
@@ -170,7 +174,8 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsP
     ))
 }
 
-/// Parses a NATS operation that has no payload. `words` are its arguments, and `rest` is the complete line after the verb. `sid` is the client's subscription id.
+/// Parses a NATS operation that has no payload. `words` are its arguments, and `rest` is the
+/// complete line after the verb. `sid` is the client's subscription id.
 fn parse_control_op<'a>(
     verb: &[u8],
     words: &[&'a [u8]],
@@ -218,7 +223,9 @@ fn parse_decimal(word: &[u8]) -> Result<u64, NatsProtocolError> {
     })
 }
 
-/// Writes the NATS control line and the headers of a message, but not its payload: as `MSG` if there is a subscription id `sid`, and as `PUB` otherwise. With headers, these become `HMSG` and `HPUB`.
+/// Writes the NATS control line and the headers of a message, but not its payload: as `MSG` if
+/// there is a subscription id `sid`, and as `PUB` otherwise. With headers, these become `HMSG` and
+/// `HPUB`.
 pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
     let Message {
         subject,

@@ -1,7 +1,8 @@
 //! The block of headers of a message, and the headers that mean something to the broker.
 //!
-//! A block is `NATS/1.0`, an optional status, lines of `Name: value`, and an empty line. Clients disagree on what ends a
-//! line, so every CR and LF does here. Otherwise a header of the broker could hide inside a value.
+//! A block is `NATS/1.0`, an optional status, lines of `Name: value`, and an empty line. Clients
+//! disagree on what ends a line, so every CR and LF does here. Otherwise a header of the broker
+//! could hide inside a value.
 
 use std::borrow::Cow;
 
@@ -73,7 +74,8 @@ pub fn get<'a>(block: &'a [u8], name: &'a str) -> Option<&'a str> {
     str::from_utf8(values(block, name).next()?).ok()
 }
 
-/// Whether a NATS message only requests a trace of where it would go, and must reach nobody. As in nats-server, that needs a destination for the trace.
+/// Whether a NATS message only requests a trace of where it would go, and must reach nobody. As in
+/// nats-server, that needs a destination for the trace.
 #[must_use]
 pub fn is_trace_only(block: &[u8]) -> bool {
     let is_on = |value: &str| {
@@ -92,7 +94,8 @@ pub fn is_no_responders(block: &[u8]) -> bool {
     block.starts_with(b"NATS/1.0 503")
 }
 
-/// Whether a name is one of the broker's. Some clients trim more than ASCII spaces, so only its letters count.
+/// Whether a name is one of the broker's. Some clients trim more than ASCII spaces, so only its
+/// letters count.
 #[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {
     let mut visible = name.iter().filter(|byte| byte.is_ascii_graphic());
@@ -112,10 +115,12 @@ pub fn is_allowed(name: &[u8]) -> bool {
             .any(|allowed| allowed.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Returns a client's NATS header block without the `Walser-` headers that only the broker may send. Borrows the block if there are none.
+/// Returns a client's NATS header block without the `Walser-` headers that only the broker may
+/// send. Borrows the block if there are none.
 #[must_use]
 pub fn without_reserved(block: &[u8]) -> Cow<'_, [u8]> {
-    // Some clients read a header on the line of the version, so a block with a colon there is rebuilt too.
+    // Some clients read a header on the line of the version, so a block with a colon there is
+    // rebuilt too.
     let mut lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
     let has_clean_version_line =
         lines.all(|line| !line.starts_with(VERSION.as_bytes()) || !line.contains(&b':'));
@@ -129,7 +134,9 @@ pub fn without_reserved(block: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Filters the NATS header block of a service worker's reply before it goes to the caller. Removes the broker's `Walser-` headers, and turns the error codes 503 and 504 into 500. Those two say whether a call has run, so only the broker may send them.
+/// Filters the NATS header block of a service worker's reply before it goes to the caller. Removes
+/// the broker's `Walser-` headers, and turns the error codes 503 and 504 into 500. Those two say
+/// whether a call has run, so only the broker may send them.
 #[must_use]
 pub fn sanitize_reply(block: &[u8]) -> Vec<u8> {
     let is_reserved_error_code = |name: &[u8], value: &[u8]| {
@@ -162,9 +169,12 @@ pub fn error_block(code: u16, text: &str) -> Vec<u8> {
         .finish()
 }
 
-/// Builds the NATS header block that reports a failed request to its caller. `code` is 503 if the request did not run, 504 if nobody knows, and another one if a retry cannot help.
+/// Builds the NATS header block that reports a failed request to its caller. `code` is 503 if the
+/// request did not run, 504 if nobody knows, and another one if a retry cannot help.
 ///
-/// Unless the request asked for typed errors, 503 becomes NATS's "no responders", and 504 becomes `None`. The caller then has to time out, because a client takes every status but 503 for a good reply.
+/// Unless the request asked for typed errors, 503 becomes NATS's "no responders", and 504 becomes
+/// `None`. The caller then has to time out, because a client takes every status but 503 for a good
+/// reply.
 #[must_use]
 pub fn failure_block(request_headers: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
     match (code, get(request_headers, ERRORS) == Some("typed")) {
@@ -180,7 +190,8 @@ pub fn failure_block(request_headers: &[u8], code: u16, text: &str) -> Option<Ve
 pub struct HeaderBlockBuilder(Vec<u8>);
 
 impl HeaderBlockBuilder {
-    /// Adds a NATS header. A line break in the value becomes a space, so that it cannot inject a header. A name that is empty or has a colon or a non-printable character is left out.
+    /// Adds a NATS header. A line break in the value becomes a space, so that it cannot inject a
+    /// header. A name that is empty or has a colon or a non-printable character is left out.
     pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> HeaderBlockBuilder {
         let name = name.as_ref();
         let value = value.as_ref();

@@ -1,7 +1,8 @@
-//! What the broker and the library of services share of NATS: subjects, headers, the lines of the protocol, the router,
-//! and the declarations of services. It does no I/O.
+//! What the broker and the library of services share of NATS: subjects, headers, the lines of the
+//! protocol, the router, and the declarations of services. It does no I/O.
 //!
-//! A dot separates the tokens of a subject. In a filter, `*` stands for one token, and a final `>` for one or more.
+//! A dot separates the tokens of a subject. In a filter, `*` stands for one token, and a final `>`
+//! for one or more.
 
 pub mod codec;
 pub mod headers;

@@ -10,7 +10,8 @@ use smallvec::SmallVec;
 use crate::message::Peer;
 use crate::syntax::NatsSyntax;
 
-/// Subscriptions by filter. `S` is the caller's data for each subscription. Callers pass only valid filters and subjects.
+/// Subscriptions by filter. `S` is the caller's data for each subscription. Callers pass only valid
+/// filters and subjects.
 #[derive(Debug)]
 pub struct Router<S>(FilterTrie<Box<FilterSubscriptions<S>>, NatsSyntax>);
 
@@ -33,7 +34,8 @@ impl<S> Default for Router<S> {
 }
 
 impl<S> Router<S> {
-    /// Adds a NATS subscription to a subject filter, as a member of `queue_group` if there is one. No other subscription may have its id.
+    /// Adds a NATS subscription to a subject filter, as a member of `queue_group` if there is one.
+    /// No other subscription may have its id.
     pub fn insert(&mut self, filter: &str, queue_group: Option<&str>, id: Peer, subscription: S) {
         self.0.update(filter, |entry| {
             let entry = entry.get_or_insert_with(|| {
@@ -53,7 +55,8 @@ impl<S> Router<S> {
         });
     }
 
-    /// Removes a NATS subscription, if it is there. Also removes its queue group and its filter if they become empty.
+    /// Removes a NATS subscription, if it is there. Also removes its queue group and its filter if
+    /// they become empty.
     pub fn remove(&mut self, filter: &str, queue_group: Option<&str>, id: Peer) {
         self.0.update(filter, |slot| {
             let Some(entry) = slot else { return };
@@ -102,7 +105,8 @@ impl<'a, S> MatchedSubscriptions<'a, S> {
         self.0.iter().flat_map(|&entry| entry.ungrouped.values())
     }
 
-    /// The names of the NATS queue groups among these subscriptions. Members with different filters share a group.
+    /// The names of the NATS queue groups among these subscriptions. Members with different filters
+    /// share a group.
     #[must_use]
     pub fn queue_groups(&self) -> SmallVec<[&'a str; 2]> {
         let mut names: SmallVec<_> = self
@@ -118,7 +122,9 @@ impl<'a, S> MatchedSubscriptions<'a, S> {
         names
     }
 
-    /// Iterates over the members of the NATS queue group `group`, or of all groups, on the node `node`, or on all nodes. The order is rotated by `rotation`, so that a counter gives round-robin delivery.
+    /// Iterates over the members of the NATS queue group `group`, or of all groups, on the node
+    /// `node`, or on all nodes. The order is rotated by `rotation`, so that a counter gives
+    /// round-robin delivery.
     pub fn members(
         &self,
         group: Option<&str>,

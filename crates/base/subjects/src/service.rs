@@ -76,7 +76,9 @@ impl Default for Keyed {
 }
 
 impl Keyed {
-    /// Creates the options of a service whose requests go to actors. `scope` says what one actor stands for: a key, the service or a session. A missing idle time, timeout or mailbox size gets its default.
+    /// Creates the options of a service whose requests go to actors. `scope` says what one actor
+    /// stands for: a key, the service or a session. A missing idle time, timeout or mailbox size
+    /// gets its default.
     #[must_use]
     pub fn with(
         scope: Per,
@@ -112,7 +114,8 @@ impl Services {
         self.0.get(pattern)
     }
 
-    /// Finds the declared service whose subject pattern covers a NATS subject, or all subjects of a filter. Returns its pattern and its mode.
+    /// Finds the declared service whose subject pattern covers a NATS subject, or all subjects of a
+    /// filter. Returns its pattern and its mode.
     #[must_use]
     pub fn find_covering(&self, filter: &str) -> Option<(&Arc<str>, &Mode)> {
         if self.0.is_empty() {
@@ -144,7 +147,9 @@ impl Services {
         };
     }
 
-    /// Validates the declaration of a service, which gives the NATS subjects of `pattern` a mode: actors, a timer, or storage in a topic (`Bound`). Patterns must not overlap, and an existing service cannot change its kind or its topic.
+    /// Validates the declaration of a service, which gives the NATS subjects of `pattern` a mode:
+    /// actors, a timer, or storage in a topic (`Bound`). Patterns must not overlap, and an existing
+    /// service cannot change its kind or its topic.
     ///
     /// The error is a message for the user.
     pub fn check(&self, pattern: &str, mode: &Mode) -> Result<(), String> {
@@ -197,7 +202,8 @@ impl Services {
 }
 
 impl Mode {
-    /// The name of this kind of service, for messages to people. A keyed service has one actor per key, and a serial one has a single actor.
+    /// The name of this kind of service, for messages to people. A keyed service has one actor per
+    /// key, and a serial one has a single actor.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -221,7 +227,9 @@ impl Mode {
         }
     }
 
-    /// Validates the options of a service with the NATS subject pattern `pattern`. A `Keyed` service sends requests to actors, a `Timed` one runs on a timer, and a `Bound` one stores its messages in a topic.
+    /// Validates the options of a service with the NATS subject pattern `pattern`. A `Keyed`
+    /// service sends requests to actors, a `Timed` one runs on a timer, and a `Bound` one stores
+    /// its messages in a topic.
     ///
     /// The error is a message for the user.
     fn check(&self, pattern: &str) -> Result<(), String> {
@@ -260,7 +268,8 @@ impl Mode {
     }
 }
 
-/// Returns the key of the actor that a NATS subject addresses: its token at the service pattern's first `*`.
+/// Returns the key of the actor that a NATS subject addresses: its token at the service pattern's
+/// first `*`.
 #[must_use]
 pub fn actor_key<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
     pattern

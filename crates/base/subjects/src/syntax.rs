@@ -30,7 +30,8 @@ impl TopicSyntax for NatsSyntax {
     }
 }
 
-/// Validates a NATS subject filter. Returns `None` if it is invalid, and otherwise whether it has a wildcard.
+/// Validates a NATS subject filter. Returns `None` if it is invalid, and otherwise whether it has a
+/// wildcard.
 fn has_wildcard(text: &str) -> Option<bool> {
     let mut token_count = 0;
     let mut any_wildcard = false;

@@ -1,7 +1,7 @@
 //! All applications with their templates, and the changes that the metadata log holds.
 //!
-//! Invariant: applications and templates take their ids from one counter, and no id is used twice. So a node can tell
-//! what was deleted from what it has not heard of yet.
+//! Invariant: applications and templates take their ids from one counter, and no id is used twice.
+//! So a node can tell what was deleted from what it has not heard of yet.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -91,7 +91,8 @@ pub enum CatalogRequest {
     EndTokens(String),
     /// Ends the tokens of a user who is erased at this time.
     EndTokensOf(String, UserTag, i64),
-    /// `Put`, if the template still has this version. Zero stands for a template that does not exist.
+    /// `Put`, if the template still has this version. Zero stands for a template that does not
+    /// exist.
     PutAfter(u32, String, String, Definition, Secret),
 }
 
@@ -119,7 +120,8 @@ pub enum CatalogChange {
     LastId(u32),
     /// A user was erased at this time.
     Erasure(UserTag, i64),
-    /// The erasures before this time are forgotten, because the tokens that they ended have expired.
+    /// The erasures before this time are forgotten, because the tokens that they ended have
+    /// expired.
     ForgetErasures(i64),
 }
 
@@ -165,7 +167,8 @@ impl TemplateCatalog {
         self.templates.get(&id)
     }
 
-    /// Whether this id was ever assigned, as far as this catalogue knows. Its owner may have been deleted since.
+    /// Whether this id was ever assigned, as far as this catalogue knows. Its owner may have been
+    /// deleted since.
     #[must_use]
     pub fn was_assigned(&self, id: u32) -> bool {
         id <= self.last_id
@@ -189,7 +192,8 @@ impl TemplateCatalog {
         (self.last_id as usize).saturating_sub(self.apps.len() + self.templates.len())
     }
 
-    /// Turns a request about notification templates or their applications into changes for the metadata log. Deleting what does not exist needs none. The error is a message for the user.
+    /// Turns a request about notification templates or their applications into changes for the
+    /// metadata log. Deleting what does not exist needs none. The error is a message for the user.
     pub fn changes_for(&self, request: &CatalogRequest) -> Result<Vec<CatalogChange>, String> {
         let delete = |template: &Arc<Template>| CatalogChange::NoTemplate(template.id);
         Ok(match request {
@@ -223,7 +227,9 @@ impl TemplateCatalog {
         })
     }
 
-    /// The optimistic concurrency check for an edit of a notification template. Returns an error message unless the template still has `expected_version`. Version 0 means that it does not exist.
+    /// The optimistic concurrency check for an edit of a notification template. Returns an error
+    /// message unless the template still has `expected_version`. Version 0 means that it does not
+    /// exist.
     #[must_use]
     pub fn version_conflict(&self, expected_version: u32, app: &str, name: &str) -> Option<String> {
         match self
@@ -245,7 +251,9 @@ impl TemplateCatalog {
         self.erased_users.get(user).copied()
     }
 
-    /// Returns the changes that revoke the tokens of an application's end user whose data is erased. If too many erasures are remembered, revokes the tokens of all users of the application instead.
+    /// Returns the changes that revoke the tokens of an application's end user whose data is
+    /// erased. If too many erasures are remembered, revokes the tokens of all users of the
+    /// application instead.
     fn revoke_erased_user(
         &self,
         app: &str,
@@ -264,7 +272,8 @@ impl TemplateCatalog {
             return self.changes_for(&CatalogRequest::EndTokens(app.to_owned()));
         }
 
-        // Each token carries the time of its user's last erasure, so each erasure of a user needs a distinct time.
+        // Each token carries the time of its user's last erasure, so each erasure of a user needs a
+        // distinct time.
         let time = self
             .erased_at(&user)
             .map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
@@ -274,9 +283,12 @@ impl TemplateCatalog {
         ])
     }
 
-    /// Returns the metadata changes that store the definition of a notification template: a new version, a new template, or a new application with its first template. `secret` is the signing key for a new application.
+    /// Returns the metadata changes that store the definition of a notification template: a new
+    /// version, a new template, or a new application with its first template. `secret` is the
+    /// signing key for a new application.
     ///
-    /// An unchanged definition needs no change. If only its `banned` flag, which blocks its messages, differs, the current version is replaced.
+    /// An unchanged definition needs no change. If only its `banned` flag, which blocks its
+    /// messages, differs, the current version is replaced.
     fn put_template(
         &self,
         app: &str,
@@ -429,7 +441,8 @@ impl TemplateCatalog {
         }
     }
 
-    /// Returns the changes that rebuild this catalogue of notification templates, for a metadata snapshot. An unused one has none, so that an earlier release can read the snapshot.
+    /// Returns the changes that rebuild this catalogue of notification templates, for a metadata
+    /// snapshot. An unused one has none, so that an earlier release can read the snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = CatalogChange> {
         let versions = self.templates.values().flat_map(|template| {
             template

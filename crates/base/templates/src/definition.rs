@@ -1,4 +1,5 @@
-//! One version of a template: its checks, the checks of a message's data, and the text that a user sees.
+//! One version of a template: its checks, the checks of a message's data, and the text that a user
+//! sees.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +108,8 @@ impl From<String> for FieldError {
 }
 
 impl Definition {
-    /// Validates the definition of a notification template, normalizes its text, and fills in the types of its fields.
+    /// Validates the definition of a notification template, normalizes its text, and fills in the
+    /// types of its fields.
     pub fn validate_and_normalize(mut self) -> Result<Definition, FieldError> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
         self.category
@@ -154,7 +156,8 @@ impl Definition {
         Ok(self)
     }
 
-    /// Validates a notification's delivery channels, and returns them sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
+    /// Validates a notification's delivery channels, and returns them sorted and without
+    /// duplicates. Leaves out the inbox, which gets every message anyway.
     pub fn normalize_channels(mut channels: Vec<String>) -> Result<Vec<String>, String> {
         channels.retain(|channel| channel != "inbox");
         channels.sort_unstable();
@@ -168,8 +171,8 @@ impl Definition {
         Ok(channels)
     }
 
-    /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
-    /// often.
+    /// Checks the body of a template: it has no control characters but line breaks, and its
+    /// placeholders name existing fields, none too often.
     fn check_text(&self, text: &str) -> Result<(), FieldError> {
         if text
             .chars()
@@ -210,7 +213,8 @@ impl Definition {
         self.fields.iter().position(|field| field.name == name)
     }
 
-    /// Validates a notification's data against this template. Returns the values in the order of the template's fields.
+    /// Validates a notification's data against this template. Returns the values in the order of
+    /// the template's fields.
     pub fn validate_values(
         &self,
         mut data: BTreeMap<String, String>,
@@ -244,7 +248,9 @@ impl Definition {
         self.fields.iter().map(take_value).collect()
     }
 
-    /// Renders a notification: puts `values`, which are in the order of the fields, into the template's `{{name}}` placeholders. A template without a text gets one line per field. A value that looks like a placeholder stays as it is.
+    /// Renders a notification: puts `values`, which are in the order of the fields, into the
+    /// template's `{{name}}` placeholders. A template without a text gets one line per field. A
+    /// value that looks like a placeholder stays as it is.
     #[must_use]
     pub fn render(&self, values: &[String]) -> Rendering {
         let fields =
@@ -279,7 +285,8 @@ impl Definition {
     }
 }
 
-/// Splits a template's text into literal parts, each with the name in the `{{name}}` placeholder after it. The last part has none.
+/// Splits a template's text into literal parts, each with the name in the `{{name}}` placeholder
+/// after it. The last part has none.
 fn split_placeholders(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {

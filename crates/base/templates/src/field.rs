@@ -94,7 +94,8 @@ impl TemplateField {
         self.label.as_deref().unwrap_or(&self.name)
     }
 
-    /// Validates the declaration of a field of a notification template, and fills in its type. As in WeChat, a name such as `thing1` implies the type.
+    /// Validates the declaration of a field of a notification template, and fills in its type. As
+    /// in WeChat, a name such as `thing1` implies the type.
     pub(crate) fn validate_and_infer_type(&mut self) -> Result<(), String> {
         check_name("The name", &self.name)?;
         let name_without_digits = self
@@ -130,7 +131,8 @@ impl TemplateField {
         }
     }
 
-    /// Validates a value against the type of this notification template's field. The types and their length limits are WeChat's, except for `Text`.
+    /// Validates a value against the type of this notification template's field. The types and
+    /// their length limits are WeChat's, except for `Text`.
     pub(crate) fn check_value(&self, value: &str) -> Result<(), String> {
         check_line("The value", value, usize::MAX)?;
         let kind = self.kind.unwrap_or(FieldType::Text);
@@ -188,7 +190,8 @@ impl TemplateField {
     }
 }
 
-/// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it is.
+/// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it
+/// is.
 pub fn check_name(label: &str, name: &str) -> Result<(), String> {
     let has_valid_chars = name
         .bytes()
@@ -204,7 +207,8 @@ pub fn check_name(label: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks that a text is one line for people to read: not empty, not too long, and without control characters. `label` names it in the error.
+/// Checks that a text is one line for people to read: not empty, not too long, and without control
+/// characters. `label` names it in the error.
 pub fn check_line(label: &str, text: &str, chars_max: usize) -> Result<(), String> {
     match text.chars().find(|character| is_control(*character)) {
         Some(control) => Err(format!(
@@ -219,7 +223,8 @@ pub fn check_line(label: &str, text: &str, chars_max: usize) -> Result<(), Strin
     }
 }
 
-/// Whether a character is a control character. Unicode's line breaks count too, and so do the marks that reverse the text after them.
+/// Whether a character is a control character. Unicode's line breaks count too, and so do the marks
+/// that reverse the text after them.
 pub(crate) fn is_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,6 +1,8 @@
-//! The templates of notices: typed fields with WeChat's limits, their versions, and the catalogue of all applications.
+//! The templates of notices: typed fields with WeChat's limits, their versions, and the catalogue
+//! of all applications.
 //!
-//! Nothing here does I/O. The metadata holds the [`TemplateCatalog`], so every node can check and show a message.
+//! Nothing here does I/O. The metadata holds the [`TemplateCatalog`], so every node can check and
+//! show a message.
 
 mod catalog;
 mod definition;

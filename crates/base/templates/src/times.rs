@@ -31,7 +31,9 @@ fn is_date_or_time(text: &str, date: DatePart) -> bool {
     }
 }
 
-/// Parses the date at the start of a text, such as `2026-10-01` or the Chinese `2026年10月1日`, and returns what follows it. Returns `None` if there is no valid date. A date may lack its year or its day.
+/// Parses the date at the start of a text, such as `2026-10-01` or the Chinese `2026年10月1日`, and
+/// returns what follows it. Returns `None` if there is no valid date. A date may lack its year or
+/// its day.
 fn strip_date(text: &str) -> Option<&str> {
     let (first, rest) = parse_leading_number(text, 4)?;
     let is_year = first >= 1000;

@@ -98,7 +98,8 @@ fn default_impl(schema: &Schema) -> TokenStream {
     }
 }
 
-/// Generates the implementations of `wire::Value` (encoding, decoding, minimum size, first error) and `wire::Nullable`.
+/// Generates the implementations of `wire::Value` (encoding, decoding, minimum size, first error)
+/// and `wire::Nullable`.
 fn value_impl(schema: &Schema) -> TokenStream {
     let name = &schema.name;
     let sizes = untagged(schema).map(|member| {
@@ -173,7 +174,8 @@ fn absent(schema: &Schema, member: &Member) -> Option<TokenStream> {
     })
 }
 
-/// Generates the code that encodes an untagged field, with the checks for versions that lack it or do not allow null.
+/// Generates the code that encodes an untagged field, with the checks for versions that lack it or
+/// do not allow null.
 fn put(schema: &Schema, member: &Member) -> TokenStream {
     let name = &member.name;
     let label = label(schema, member);
@@ -200,7 +202,8 @@ fn put(schema: &Schema, member: &Member) -> TokenStream {
     }
 }
 
-/// Generates the code that encodes the tagged fields: their count, and each one that does not have its default value.
+/// Generates the code that encodes the tagged fields: their count, and each one that does not have
+/// its default value.
 fn put_tagged(schema: &Schema) -> TokenStream {
     let tagged = tagged(schema);
     if tagged.is_empty() {
@@ -241,7 +244,8 @@ fn put_tagged(schema: &Schema) -> TokenStream {
     }
 }
 
-/// Generates the statement that decodes an untagged field into its variable. Versions without the field get its default.
+/// Generates the statement that decodes an untagged field into its variable. Versions without the
+/// field get its default.
 fn get(schema: &Schema, member: &Member) -> TokenStream {
     let name = local(member);
     let ty = &member.ty;
@@ -333,7 +337,8 @@ fn generate_impl(schema: &Schema) -> TokenStream {
         };
 
         match (within(member.versions), member.tag) {
-            // These tags are Walser's own, so the codecs that ours is compared with do not know them.
+            // These tags are Walser's own, so the codecs that ours is compared with do not know
+            // them.
             (_, Some(100..)) => quote!(#field: #default),
             (within, Some(_)) => {
                 let within = within.unwrap_or_else(|| quote!(true));
@@ -356,7 +361,8 @@ fn generate_impl(schema: &Schema) -> TokenStream {
     }
 }
 
-/// Generates the implementation of `wire::Message`, and of `wire::Request` or `wire::Response` if the struct names an API.
+/// Generates the implementation of `wire::Message`, and of `wire::Request` or `wire::Response` if
+/// the struct names an API.
 fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
     let name = &schema.name;
     let text = name.to_string();

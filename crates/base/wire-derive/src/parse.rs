@@ -75,7 +75,8 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
-    /// Reads the schema of a message from its struct and attributes. Fails if two fields have the same tag.
+    /// Reads the schema of a message from its struct and attributes. Fails if two fields have the
+    /// same tag.
     pub(crate) fn read(input: &DeriveInput) -> Result<Self> {
         if !input.generics.params.is_empty() {
             return Err(Error::new_spanned(

@@ -27,8 +27,8 @@ impl Dice {
         }
     }
 
-    /// Generates one ordinary message: texts are `x`, ids are `id`, numbers are 1, flags are off, lists have one
-    /// item, and nothing is null.
+    /// Generates one ordinary message: texts are `x`, ids are `id`, numbers are 1, flags are off,
+    /// lists have one item, and nothing is null.
     pub fn plain(id: Uuid) -> Self {
         Dice {
             state: 0,

@@ -49,5 +49,6 @@ pub use text::Str;
 pub use value::{Nullable, Value, Version};
 pub use wire_derive::Message;
 
-/// The name of our client in ApiVersions. Our broker answers it, and no other client, with a feature of this name.
+/// The name of our client in ApiVersions. Our broker answers it, and no other client, with a
+/// feature of this name.
 pub const WALSER: &str = "walser";

@@ -94,7 +94,8 @@ impl From<Bytes> for Records {
     }
 }
 
-/// Concatenates the pieces of a payload. `None` if one is external, such as a file region that only the sender can read. Copies only if there is more than one piece.
+/// Concatenates the pieces of a payload. `None` if one is external, such as a file region that only
+/// the sender can read. Copies only if there is more than one piece.
 pub(crate) fn concat_pieces(pieces: &[Piece]) -> Option<Bytes> {
     match pieces {
         [] => Some(Bytes::new()),

@@ -1,8 +1,8 @@
 //! [`Reader`]: reads the bytes of a message from an untrusted peer.
 //!
-//! Invariants: `position <= end <= frame.len()`. Every length is checked against `end` before it is used.
-//! The memory that arrays allocate is charged against a budget that depends only on the length of
-//! the frame.
+//! Invariants: `position <= end <= frame.len()`. Every length is checked against `end` before it is
+//! used. The memory that arrays allocate is charged against a budget that depends only on the
+//! length of the frame.
 
 use std::num::TryFromIntError;
 
@@ -155,7 +155,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Counts the memory for decoded array entries before it is allocated. Fails once all arrays of the message exceed their limit, so that a small request cannot take much memory.
+    /// Counts the memory for decoded array entries before it is allocated. Fails once all arrays of
+    /// the message exceed their limit, so that a small request cannot take much memory.
     pub fn charge_array_memory(&mut self, bytes: usize) -> Result<(), DecodeError> {
         let budget = self.array_bytes_max;
         self.array_bytes = self.array_bytes.saturating_add(bytes);
@@ -165,7 +166,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads the tagged fields of a struct (KIP-482). `read_field` gets each tag. It either reads the field and returns true, or returns false to have the field skipped.
+    /// Reads the tagged fields of a struct (KIP-482). `read_field` gets each tag. It either reads
+    /// the field and returns true, or returns false to have the field skipped.
     pub fn tagged(
         &mut self,
         mut read_field: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,

@@ -252,8 +252,8 @@ impl LengthPrefix {
         }
     }
 
-    /// Writes the length of a string, byte string or array, where `None` means null. Flexible versions write the length plus 1 as a varint.
-    /// `what` names the value in an error.
+    /// Writes the length of a string, byte string or array, where `None` means null. Flexible
+    /// versions write the length plus 1 as a varint. `what` names the value in an error.
     fn write_len<S: Sink>(
         self,
         len: Option<usize>,
@@ -405,7 +405,9 @@ with_length!([T: Value] Vec<T>, LengthPrefix::Int32, "array",
     },
     |len, reader, version| decode_array_entries(len, reader, version));
 
-/// Decodes the `len` entries of an array. The peer declares `len`, so this allocates a little at first and doubles that as entries are decoded. All of it counts against the reader's memory limit.
+/// Decodes the `len` entries of an array. The peer declares `len`, so this allocates a little at
+/// first and doubles that as entries are decoded. All of it counts against the reader's memory
+/// limit.
 fn decode_array_entries<T: Value>(
     len: usize,
     reader: &mut Reader<'_>,

@@ -1,8 +1,9 @@
 //! Downloads objects for readers, and keeps them in a bounded memory.
 //!
-//! No thread waits for the bucket. A read that misses starts a download and returns a handle to it. The download outlives the read, and
-//! all readers of an object share it. An object can be evicted once it was read to its end, or is idle. Until one can, further
-//! downloads queue up, so many readers cannot evict each other's objects unread.
+//! No thread waits for the bucket. A read that misses starts a download and returns a handle to it.
+//! The download outlives the read, and all readers of an object share it. An object can be evicted
+//! once it was read to its end, or is idle. Until one can, further downloads queue up, so many
+//! readers cannot evict each other's objects unread.
 //!
 //! `state` is held for look-ups, and never across an `await`.
 
@@ -23,7 +24,8 @@ use crate::folder::{MARKER_BYTES_MAX, ManifestCache, RemotePartition, cluster_ma
 use crate::manifest::ManifestEntry;
 use crate::object::RemoteObject;
 
-/// How many objects are downloaded ahead of a sequential reader, which comes from the previous object. Other readers get one.
+/// How many objects are downloaded ahead of a sequential reader, which comes from the previous
+/// object. Other readers get one.
 const READ_AHEAD_OBJECTS: usize = 4;
 /// An object that nobody has used for this long can be evicted to free memory.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(3);
@@ -122,7 +124,8 @@ struct Slot {
 }
 
 impl RemoteLogCache {
-    /// Creates the node's cache of objects downloaded from tiered storage, with at most `bytes_max`. A node without a bucket uses `RemoteLogCache::default` instead.
+    /// Creates the node's cache of objects downloaded from tiered storage, with at most
+    /// `bytes_max`. A node without a bucket uses `RemoteLogCache::default` instead.
     #[must_use]
     pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> RemoteLogCache {
         RemoteLogCache(Some(Arc::new(CacheInner {
@@ -148,7 +151,8 @@ impl RemoteLogCache {
             .ok_or_else(|| BucketError::Failed("this node has no remote.storage.url".to_owned()))
     }
 
-    /// Returns a handle to the partition whose objects have the prefix `name`. All such handles share one cache of manifests.
+    /// Returns a handle to the partition whose objects have the prefix `name`. All such handles
+    /// share one cache of manifests.
     pub fn partition(&self, name: &str) -> Result<RemotePartition, BucketError> {
         let shared = self.inner()?;
         Ok(RemotePartition {
@@ -158,9 +162,12 @@ impl RemoteLogCache {
         })
     }
 
-    /// Returns the cached tiered-storage object that contains `offsets.start`. On a miss, starts or joins its download without waiting. `manifest` is the key of the manifest that lists the partition's objects.
+    /// Returns the cached tiered-storage object that contains `offsets.start`. On a miss, starts or
+    /// joins its download without waiting. `manifest` is the key of the manifest that lists the
+    /// partition's objects.
     ///
-    /// The first read of an object also starts to download the following objects, up to `offsets.end`.
+    /// The first read of an object also starts to download the following objects, up to
+    /// `offsets.end`.
     pub fn get_or_download(
         &self,
         manifest: &Arc<str>,
@@ -229,7 +236,8 @@ impl RemoteLogCache {
         inner.spawn(async move {
             if let Err(error) = cache.download(&partition, &manifest, offset).await {
                 error_sender.send_replace(Some(error));
-                // Until the entry is removed, readers get this error instead of starting another download.
+                // Until the entry is removed, readers get this error instead of starting another
+                // download.
                 env::clock::sleep(RETRY_BACKOFF).await;
             }
             cache.state.lock().downloads.remove(&key);
@@ -237,7 +245,8 @@ impl RemoteLogCache {
         Err(CacheMiss::Pending(Download(download)))
     }
 
-    /// Marks a cached object as read to its end, so that it can be evicted. `manifest` is the key of its partition's manifest.
+    /// Marks a cached object as read to its end, so that it can be evicted. `manifest` is the key
+    /// of its partition's manifest.
     pub fn mark_read_to_end(&self, manifest: &str, object: &RemoteObject) {
         let Some(inner) = &self.0 else { return };
         let mut state = inner.state.lock();
@@ -250,7 +259,9 @@ impl RemoteLogCache {
         }
     }
 
-    /// Finds the first record in tiered storage among `offsets` whose timestamp is at least `timestamp`, as for `ListOffsets`. `manifest` is the key of the manifest that lists the partition's objects. Waits for the downloads that it needs.
+    /// Finds the first record in tiered storage among `offsets` whose timestamp is at least
+    /// `timestamp`, as for `ListOffsets`. `manifest` is the key of the manifest that lists the
+    /// partition's objects. Waits for the downloads that it needs.
     #[env::boxed]
     pub async fn offset_for_timestamp(
         &self,
@@ -303,7 +314,8 @@ impl RemoteLogCache {
         }
     }
 
-    /// Calls `keep` with the last failed read of each partition and that partition's prefix. Forgets the failures for which it returns false.
+    /// Calls `keep` with the last failed read of each partition and that partition's prefix.
+    /// Forgets the failures for which it returns false.
     pub fn retain_read_failures(&self, mut keep: impl FnMut(&str, &mut ReadFailure) -> bool) {
         if let Some(inner) = &self.0 {
             inner
@@ -314,7 +326,8 @@ impl RemoteLogCache {
         }
     }
 
-    /// Evicts the cached objects that nobody has read for a while. Also forgets old failures of requests to the bucket, which may be temporary, but not those that found data missing.
+    /// Evicts the cached objects that nobody has read for a while. Also forgets old failures of
+    /// requests to the bucket, which may be temporary, but not those that found data missing.
     pub fn evict_expired(&self) {
         if let Some(inner) = &self.0 {
             let now = inner.env.clock.monotonic();
@@ -336,7 +349,9 @@ impl CacheInner {
         env::spawn(task);
     }
 
-    /// Downloads the tiered-storage object that contains `offset` into the cache, once there is enough memory. `manifest` is the key of the manifest that lists the partition's objects. A failure is recorded with the offsets that could not be read.
+    /// Downloads the tiered-storage object that contains `offset` into the cache, once there is
+    /// enough memory. `manifest` is the key of the manifest that lists the partition's objects. A
+    /// failure is recorded with the offsets that could not be read.
     async fn download(
         &self,
         partition: &RemotePartition,
@@ -378,9 +393,12 @@ impl CacheInner {
             .await)
     }
 
-    /// Records a failed read from tiered storage for its partition, and returns the error for the reader.
+    /// Records a failed read from tiered storage for its partition, and returns the error for the
+    /// reader.
     ///
-    /// A missing or damaged object counts as a failure of the whole bucket if the cluster's marker object, which always exists, cannot be read either. The bucket may then be the wrong one, or not mounted.
+    /// A missing or damaged object counts as a failure of the whole bucket if the cluster's marker
+    /// object, which always exists, cannot be read either. The bucket may then be the wrong one, or
+    /// not mounted.
     async fn record_read_failure(
         &self,
         partition: &RemotePartition,
@@ -420,7 +438,8 @@ impl CacheInner {
             .lock()
             .read_failures
             .insert(partition.prefix.clone(), loss);
-        // The leader rebuilds a lost manifest from the names of the objects, so the reader gets a retriable error.
+        // The leader rebuilds a lost manifest from the names of the objects, so the reader gets a
+        // retriable error.
         if missing == MissingPart::Manifest {
             BucketError::Failed(error.to_string())
         } else {
@@ -428,7 +447,8 @@ impl CacheInner {
         }
     }
 
-    /// Starts to download up to `count` tiered-storage objects that cover `offsets`. Stops early instead of waiting for free memory, or if another download is waiting for it.
+    /// Starts to download up to `count` tiered-storage objects that cover `offsets`. Stops early
+    /// instead of waiting for free memory, or if another download is waiting for it.
     async fn read_ahead(
         self: Arc<CacheInner>,
         partition: RemotePartition,
@@ -467,7 +487,9 @@ impl CacheInner {
         }
     }
 
-    /// Reserves cache memory for the object of a manifest entry, and returns the cell to download it into. Evicts the least recently used objects that are idle or read to their end. Returns `None` if that does not free enough yet.
+    /// Reserves cache memory for the object of a manifest entry, and returns the cell to download
+    /// it into. Evicts the least recently used objects that are idle or read to their end. Returns
+    /// `None` if that does not free enough yet.
     fn try_reserve_slot(
         &self,
         partition: &RemotePartition,
@@ -517,7 +539,9 @@ impl CacheInner {
         Some(cell)
     }
 
-    /// Downloads the object of a manifest entry into its cache `cell`, unless another task has done so. A failure frees the cache slot. A success clears the partition's recorded read failure, if that was about this object.
+    /// Downloads the object of a manifest entry into its cache `cell`, unless another task has done
+    /// so. A failure frees the cache slot. A success clears the partition's recorded read failure,
+    /// if that was about this object.
     async fn download_into(
         &self,
         partition: &RemotePartition,
@@ -557,7 +581,8 @@ impl CacheInner {
     }
 }
 
-/// Returns the first entry of a partition's manifest that ends after `offset`. It begins after `offset` if the manifest has a gap there.
+/// Returns the first entry of a partition's manifest that ends after `offset`. It begins after
+/// `offset` if the manifest has a gap there.
 async fn first_entry_ending_after(
     partition: &RemotePartition,
     manifest_key: &str,
@@ -567,9 +592,12 @@ async fn first_entry_ending_after(
     partition.find_entry(&manifest, offset.0, i64::MIN).await
 }
 
-/// Returns the offset at which a search by timestamp continues in tiered storage: the start of the first object with a record at or after `timestamp`. Returns `None` if `offsets` has no such object.
+/// Returns the offset at which a search by timestamp continues in tiered storage: the start of the
+/// first object with a record at or after `timestamp`. Returns `None` if `offsets` has no such
+/// object.
 ///
-/// If the manifest has a gap right before that object, or at the end of `offsets`, it returns an offset in that gap, whose lost records may have matched. Earlier gaps are skipped.
+/// If the manifest has a gap right before that object, or at the end of `offsets`, it returns an
+/// offset in that gap, whose lost records may have matched. Earlier gaps are skipped.
 async fn next_search_offset(
     partition: &RemotePartition,
     manifest_key: &str,

@@ -1,4 +1,5 @@
-//! Finds the objects of one log history under a prefix that also has those of others, such as a clone's.
+//! Finds the objects of one log history under a prefix that also has those of others, such as a
+//! clone's.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -16,7 +17,9 @@ struct Candidate<'a> {
     bytes: u64,
 }
 
-/// Finds a chain of tiered-storage objects with contiguous offsets that covers `offsets` and has a total size of exactly `bytes`. It searches depth-first, backwards from the end, and gives up after a bounded number of tries.
+/// Finds a chain of tiered-storage objects with contiguous offsets that covers `offsets` and has a
+/// total size of exactly `bytes`. It searches depth-first, backwards from the end, and gives up
+/// after a bounded number of tries.
 ///
 /// `sorted` is ordered by end offset. Among objects with the same end, the last is tried first.
 pub(crate) fn find_chain(

@@ -1,6 +1,8 @@
-//! The objects of one partition in a bucket, which share a prefix: writes, finds, rebuilds and deletes them.
+//! The objects of one partition in a bucket, which share a prefix: writes, finds, rebuilds and
+//! deletes them.
 //!
-//! A crash can leave objects that no manifest lists. They are deleted once the log start offset has passed them.
+//! A crash can leave objects that no manifest lists. They are deleted once the log start offset has
+//! passed them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -30,10 +32,13 @@ const RECORDS_DIR: &str = "records";
 /// The manifests and pages that were used last, the newest first.
 pub(crate) type ManifestCache = Mutex<VecDeque<(String, Arc<Manifest>)>>;
 
-/// The largest marker object that is read. A marker is empty, but one that an operator has recreated need not be.
+/// The largest marker object that is read. A marker is empty, but one that an operator has
+/// recreated need not be.
 pub const MARKER_BYTES_MAX: u64 = 4_096;
 
-/// The key of the empty object that marks a cluster's prefix, from any key under that prefix. Without it, a missing object says nothing: this is another bucket, or a directory that is not mounted.
+/// The key of the empty object that marks a cluster's prefix, from any key under that prefix.
+/// Without it, a missing object says nothing: this is another bucket, or a directory that is not
+/// mounted.
 #[must_use]
 pub fn cluster_marker_key(name: &str) -> String {
     format!("{}/walser", name.split('/').next().unwrap_or_default())
@@ -87,7 +92,8 @@ impl RemotePartition {
             .await
     }
 
-    /// Downloads the object with record batches that a manifest entry names, and verifies its checksum.
+    /// Downloads the object with record batches that a manifest entry names, and verifies its
+    /// checksum.
     #[env::boxed]
     pub async fn get_object(&self, entry: &ManifestEntry) -> Result<RemoteObject, BucketError> {
         let key = self.object_key(entry);
@@ -99,7 +105,8 @@ impl RemotePartition {
             .map_err(|error| BucketError::Failed(error.to_string()))?
     }
 
-    /// Reads a manifest, which lists a partition's objects in tiered storage, or one of its pages of older entries. Both never change, so they are cached by `key`.
+    /// Reads a manifest, which lists a partition's objects in tiered storage, or one of its pages
+    /// of older entries. Both never change, so they are cached by `key`.
     #[env::boxed]
     pub async fn get_manifest(&self, key: &str) -> Result<Arc<Manifest>, BucketError> {
         let cached_manifest = self
@@ -134,7 +141,8 @@ impl RemotePartition {
         manifests.push_front((key.to_owned(), manifest));
     }
 
-    /// Returns the entries of all objects in a manifest that end after the offset `start`. Older entries are on pages, which are objects of their own and are downloaded as needed.
+    /// Returns the entries of all objects in a manifest that end after the offset `start`. Older
+    /// entries are on pages, which are objects of their own and are downloaded as needed.
     #[env::boxed]
     pub async fn entries(
         &self,
@@ -153,7 +161,9 @@ impl RemotePartition {
         Ok(entries)
     }
 
-    /// Finds the first object in a manifest that ends after the offset `from`, and has a record with at least `min_timestamp`. Older entries are on pages, which are objects of their own and are downloaded as needed.
+    /// Finds the first object in a manifest that ends after the offset `from`, and has a record
+    /// with at least `min_timestamp`. Older entries are on pages, which are objects of their own
+    /// and are downloaded as needed.
     #[env::boxed]
     pub async fn find_entry(
         &self,
@@ -177,7 +187,9 @@ impl RemotePartition {
         Ok(manifest.objects.iter().find(matches).cloned())
     }
 
-    /// The total size of the objects in a manifest that end after the offset `start`. The entry of a page, which lists many older objects, has their total size. So only a page that straddles `start` is downloaded.
+    /// The total size of the objects in a manifest that end after the offset `start`. The entry of
+    /// a page, which lists many older objects, has their total size. So only a page that straddles
+    /// `start` is downloaded.
     #[env::boxed]
     pub async fn size_from(&self, manifest: &Manifest, start: i64) -> Result<u64, BucketError> {
         let size_after_start = |entries: &[ManifestEntry]| {
@@ -205,7 +217,8 @@ impl RemotePartition {
         }
     }
 
-    /// Keeps a manifest small: moves each `PAGE_ENTRIES` of its oldest entries into a page, uploads that as an object of its own, and lists the page instead.
+    /// Keeps a manifest small: moves each `PAGE_ENTRIES` of its oldest entries into a page, uploads
+    /// that as an object of its own, and lists the page instead.
     #[env::boxed]
     pub async fn put_pages(&self, manifest: &mut Manifest) -> Result<(), BucketError> {
         while let Some(objects @ [first, .., last]) = manifest.objects.get(..PAGE_ENTRIES) {
@@ -229,7 +242,8 @@ impl RemotePartition {
         Ok(())
     }
 
-    /// Uploads a manifest of the partition's objects under a new revision, and returns its key. Its older entries first move to pages, which are objects of their own.
+    /// Uploads a manifest of the partition's objects under a new revision, and returns its key. Its
+    /// older entries first move to pages, which are objects of their own.
     #[env::boxed]
     pub async fn put_manifest(
         &self,
@@ -245,7 +259,9 @@ impl RemotePartition {
         self.bucket.put_verified(&key, content).await.map(|()| key)
     }
 
-    /// Lists the readable manifests of this partition whose revision is at least `min_revision`. Returns the key and the revision of each, and the leader epoch that uploaded its last object. Empty, missing and damaged ones are left out.
+    /// Lists the readable manifests of this partition whose revision is at least `min_revision`.
+    /// Returns the key and the revision of each, and the leader epoch that uploaded its last
+    /// object. Empty, missing and damaged ones are left out.
     #[env::boxed]
     pub async fn manifests_since(
         &self,
@@ -318,9 +334,12 @@ impl RemotePartition {
             .max())
     }
 
-    /// Reconstructs a lost manifest from a listing of the bucket. It looks for contiguous objects that cover `offsets` and have a total size of exactly `bytes`, and returns `None` if there are none.
+    /// Reconstructs a lost manifest from a listing of the bucket. It looks for contiguous objects
+    /// that cover `offsets` and have a total size of exactly `bytes`, and returns `None` if there
+    /// are none.
     ///
-    /// Unlike [`RemotePartition::rebuild`], this skips the objects of another history of the log, such as those that a clone of the cluster has uploaded.
+    /// Unlike [`RemotePartition::rebuild`], this skips the objects of another history of the log,
+    /// such as those that a clone of the cluster has uploaded.
     #[env::boxed]
     pub async fn rebuild_exact(
         &self,
@@ -329,7 +348,8 @@ impl RemotePartition {
         now_ms: i64,
     ) -> Result<Option<Manifest>, BucketError> {
         let mut listed = self.list_objects(now_ms).await?;
-        // Among objects with the same end, the search tries the last first, which has the newest leader epoch.
+        // Among objects with the same end, the search tries the last first, which has the newest
+        // leader epoch.
         listed.sort_by_key(|(entry, epoch)| (entry.end, *epoch));
 
         let entries = Vec::from_iter(listed.into_iter().map(|(entry, _)| entry));
@@ -340,7 +360,9 @@ impl RemotePartition {
         }))
     }
 
-    /// Rebuilds a partition's lost manifest from a listing of the bucket. Each object's name has its offsets and the leader epoch of its uploader. Offsets that no object covers remain a gap.
+    /// Rebuilds a partition's lost manifest from a listing of the bucket. Each object's name has
+    /// its offsets and the leader epoch of its uploader. Offsets that no object covers remain a
+    /// gap.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
         let mut listed = self.list_objects(now_ms).await?;
@@ -360,7 +382,8 @@ impl RemotePartition {
                 .peek()
                 .map_or(offsets.end, |(entry, _)| entry.first.min(offsets.end));
 
-            // The newest epoch wins: an earlier leader may have uploaded records that an unclean election has discarded.
+            // The newest epoch wins: an earlier leader may have uploaded records that an unclean
+            // election has discarded.
             if let Some((entry, _)) = covering
                 .iter()
                 .max_by_key(|(entry, epoch)| (*epoch, entry.end))
@@ -397,7 +420,9 @@ impl RemotePartition {
         self.delete_numbered_below(MANIFESTS_DIR, revision).await
     }
 
-    /// Deletes the partition's objects in the subdirectory `dir` whose names begin with a number below `bound`. That number is an end offset or a revision. It is zero-padded, so a listing begins with the lowest.
+    /// Deletes the partition's objects in the subdirectory `dir` whose names begin with a number
+    /// below `bound`. That number is an end offset or a revision. It is zero-padded, so a listing
+    /// begins with the lowest.
     #[env::boxed]
     async fn delete_numbered_below(&self, dir: &str, bound: u64) -> Result<(), BucketError> {
         let mut previous_names = Vec::new();

@@ -1,7 +1,8 @@
 //! A partition's records in a bucket (docs/format/bucket.md).
 //!
-//! An [`RemoteObject`] has some megabytes of batches. A [`Manifest`] lists the objects of a [`RemotePartition`]. Neither ever changes, and
-//! both are named after their content. The [`RemoteLogCache`] downloads objects for readers.
+//! An [`RemoteObject`] has some megabytes of batches. A [`Manifest`] lists the objects of a
+//! [`RemotePartition`]. Neither ever changes, and both are named after their content. The
+//! [`RemoteLogCache`] downloads objects for readers.
 //!
 //! Deliberately absent: who may upload or delete what. Tiered storage and backups decide that.
 

@@ -1,6 +1,8 @@
-//! The list of a partition's objects. Full pages of older entries are objects of their own, so a manifest stays small.
+//! The list of a partition's objects. Full pages of older entries are objects of their own, so a
+//! manifest stays small.
 //!
-//! An object's name repeats its entry. So a manifest is a derived file, and a listing of the bucket can rebuild it.
+//! An object's name repeats its entry. So a manifest is a derived file, and a listing of the bucket
+//! can rebuild it.
 
 use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
@@ -35,8 +37,8 @@ impl ManifestEntry {
     pub(crate) const BATCHES_EXTENSION: &str = "batches";
     pub(crate) const PAGE_EXTENSION: &str = "page";
 
-    /// Returns the entry with its object name set. The name begins with the end offset, so that a listing of the bucket begins with the
-    /// objects that retention has passed.
+    /// Returns the entry with its object name set. The name begins with the end offset, so that a
+    /// listing of the bucket begins with the objects that retention has passed.
     pub(crate) fn with_name(self, epoch: LeaderEpoch, crc: &str, extension: &str) -> ManifestEntry {
         let ManifestEntry {
             first,
@@ -53,7 +55,9 @@ impl ManifestEntry {
         }
     }
 
-    /// Parses the name of a tiered-storage object with batches, `END-FIRST-BYTES-TIMESTAMP-EPOCH-CRC.batches`. Returns its manifest entry, and the leader epoch of its uploader. The name lacks the upload time, so that becomes `now_ms`.
+    /// Parses the name of a tiered-storage object with batches,
+    /// `END-FIRST-BYTES-TIMESTAMP-EPOCH-CRC.batches`. Returns its manifest entry, and the leader
+    /// epoch of its uploader. The name lacks the upload time, so that becomes `now_ms`.
     pub(crate) fn from_name(name: &str, now_ms: i64) -> Option<(ManifestEntry, i32)> {
         let mut parts = name
             .strip_suffix(ManifestEntry::BATCHES_EXTENSION)?
@@ -69,7 +73,8 @@ impl ManifestEntry {
         Some((entry, parts.next()?.parse().ok()?))
     }
 
-    /// The time from which retention counts its age: the latest timestamp of a record, or else the time of the upload.
+    /// The time from which retention counts its age: the latest timestamp of a record, or else the
+    /// time of the upload.
     #[must_use]
     pub fn retention_timestamp_ms(&self) -> i64 {
         if self.max_timestamp > 0 {

@@ -15,7 +15,8 @@ use records::{
 use crate::manifest::ManifestEntry;
 use crate::seal::{self, BATCHES_KIND, TRAILER_BYTES};
 
-/// An object takes no further batch at this size. Each is one request, and a reader downloads all of it.
+/// An object takes no further batch at this size. Each is one request, and a reader downloads all
+/// of it.
 pub const OBJECT_BYTES: usize = 4 << 20;
 /// The distance between two batches in the index of a downloaded object.
 const INDEX_STEP_BYTES: usize = 16 << 10;
@@ -33,7 +34,8 @@ pub struct ObjectBuilder {
     max_timestamp: Timestamp,
     /// Each leader epoch among the batches, with its first offset there.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// Each transactional producer among them, with its epoch if no marker has followed its last batch.
+    /// Each transactional producer among them, with its epoch if no marker has followed its last
+    /// batch.
     pub transactions: BTreeMap<ProducerId, Option<ProducerEpoch>>,
 }
 
@@ -62,12 +64,15 @@ impl ObjectBuilder {
         OBJECT_BYTES.saturating_sub(self.bytes.len())
     }
 
-    /// Reserves memory for so many bytes of batches and for the object's trailer, so that it is not copied as it grows.
+    /// Reserves memory for so many bytes of batches and for the object's trailer, so that it is not
+    /// copied as it grows.
     pub fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve(bytes + TYPICAL_TRAILER_BYTES);
     }
 
-    /// Appends a record batch to the tiered-storage object, after verifying its checksum. A batch whose offsets the object already covers is skipped. Also tracks the leader epochs and the transactions that are still open.
+    /// Appends a record batch to the tiered-storage object, after verifying its checksum. A batch
+    /// whose offsets the object already covers is skipped. Also tracks the leader epochs and the
+    /// transactions that are still open.
     pub fn add(&mut self, batch: &Batch<'_>) -> Result<(), BatchError> {
         batch.check_crc()?;
         let header = &batch.header;
@@ -93,7 +98,9 @@ impl ObjectBuilder {
         Ok(())
     }
 
-    /// Finishes a tiered-storage object: appends the aborted transactions that overlap it, their count, and a checksum. Returns its entry for the partition's manifest, and its bytes. `epoch` is that of the leader that uploads it.
+    /// Finishes a tiered-storage object: appends the aborted transactions that overlap it, their
+    /// count, and a checksum. Returns its entry for the partition's manifest, and its bytes.
+    /// `epoch` is that of the leader that uploads it.
     #[must_use]
     pub fn finish(
         mut self,
@@ -145,7 +152,8 @@ pub struct RemoteObject {
 }
 
 impl RemoteObject {
-    /// Verifies and parses what the bucket has returned for a manifest entry. `key` is the object's full key.
+    /// Verifies and parses what the bucket has returned for a manifest entry. `key` is the object's
+    /// full key.
     pub fn open(
         key: &str,
         entry: &ManifestEntry,
@@ -155,7 +163,9 @@ impl RemoteObject {
         RemoteObject::parse(entry, &content).ok_or_else(|| BucketError::Damaged(key.to_owned()))
     }
 
-    /// Parses a tiered-storage object: record batches, then aborted transactions, then their count. Builds a sparse offset index of the batches. Returns `None` if it is malformed, or ends before its manifest `entry` does.
+    /// Parses a tiered-storage object: record batches, then aborted transactions, then their count.
+    /// Builds a sparse offset index of the batches. Returns `None` if it is malformed, or ends
+    /// before its manifest `entry` does.
     fn parse(entry: &ManifestEntry, content: &Bytes) -> Option<RemoteObject> {
         let (rest, count) = content.split_last_chunk()?;
         let aborted_len = usize::try_from(u64::from_be_bytes(*count))
@@ -195,7 +205,8 @@ impl RemoteObject {
         })
     }
 
-    /// Iterates over the batches of this tiered-storage object, beginning with the one that contains the offset `from`.
+    /// Iterates over the batches of this tiered-storage object, beginning with the one that
+    /// contains the offset `from`.
     pub fn batches(&self, from: Offset) -> impl Iterator<Item = Batch<'_>> {
         let index_slot = self
             .index
@@ -211,7 +222,9 @@ impl RemoteObject {
             .take_while(|batch| batch.header.base_offset < self.offsets.end)
     }
 
-    /// Reads the complete batches within `offsets` from this tiered-storage object, up to `bytes_max`. With `at_least_one`, the first batch is returned even if it is larger, as in a Kafka fetch.
+    /// Reads the complete batches within `offsets` from this tiered-storage object, up to
+    /// `bytes_max`. With `at_least_one`, the first batch is returned even if it is larger, as in a
+    /// Kafka fetch.
     #[must_use]
     pub fn read(&self, offsets: Range<Offset>, bytes_max: usize, at_least_one: bool) -> LogSlice {
         let mut slice = LogSlice::empty(offsets.start);
@@ -254,7 +267,8 @@ impl RemoteObject {
             .collect()
     }
 
-    /// Finds the first record in this tiered-storage object at or after the offset `from` whose timestamp is at least `timestamp`.
+    /// Finds the first record in this tiered-storage object at or after the offset `from` whose
+    /// timestamp is at least `timestamp`.
     #[must_use]
     pub fn offset_for_timestamp(
         &self,
@@ -267,7 +281,8 @@ impl RemoteObject {
                 let header = &batch.header;
                 let leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
                 let Ok(section) = batch.uncompressed_records(DECOMPRESSED_BYTES_MAX) else {
-                    // The batch cannot be decompressed. Return its start, because a consumer that begins too early skips nothing.
+                    // The batch cannot be decompressed. Return its start, because a consumer that
+                    // begins too early skips nothing.
                     return Some(TimestampAndOffset {
                         timestamp: header.max_timestamp,
                         offset: header.base_offset.max(from),

@@ -1,5 +1,5 @@
-//! The trailer in the last eight bytes of each object: its kind, and the CRC-32C of everything before the checksum. The object's name
-//! repeats the checksum.
+//! The trailer in the last eight bytes of each object: its kind, and the CRC-32C of everything
+//! before the checksum. The object's name repeats the checksum.
 
 use bucket::BucketError;
 use bytes::Bytes;
@@ -21,7 +21,8 @@ pub fn append_trailer(mut content: Vec<u8>, kind: ObjectKind) -> (Bytes, String)
     (content.into(), format!("{crc:08x}"))
 }
 
-/// Verifies the trailer of an object from the bucket: its kind, and a CRC-32C that has to match both the bytes and the object's `name`. Returns the content without the trailer.
+/// Verifies the trailer of an object from the bucket: its kind, and a CRC-32C that has to match
+/// both the bytes and the object's `name`. Returns the content without the trailer.
 pub fn verify_and_strip(
     name: &str,
     stored: &Bytes,

@@ -1,4 +1,5 @@
-//! Objects, manifests and the cache, over a directory on a simulated disk. A page has three entries here.
+//! Objects, manifests and the cache, over a directory on a simulated disk. A page has three entries
+//! here.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,7 @@
 //! Carries the requests of `object_store` over the network of `env`, and reuses the connections.
 //!
-//! They run on threads of their own, because an object would hold up a thread that serves clients for milliseconds.
+//! They run on threads of their own, because an object would hold up a thread that serves clients
+//! for milliseconds.
 
 use std::error::Error;
 use std::io;
@@ -33,19 +34,22 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// One thread for this many processors. That limits how much CPU the bucket traffic can take.
 const PROCESSORS_PER_THREAD: usize = 2;
 
-/// With a larger buffer, the kernel would take a whole object at once, and its slow upload would look like silence.
+/// With a larger buffer, the kernel would take a whole object at once, and its slow upload would
+/// look like silence.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 pub(crate) const CANCELLED: &str = "the request was cancelled";
 
-/// The HTTP connections to the object store and its credential endpoints, with the threads that serve them.
+/// The HTTP connections to the object store and its credential endpoints, with the threads that
+/// serve them.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionPool(Arc<PoolState>);
 
 #[derive(Debug)]
 struct PoolState {
     plain_env: Env,
-    /// The network for HTTPS, created on first use, so that a machine without CA certificates can still use an endpoint without TLS.
+    /// The network for HTTPS, created on first use, so that a machine without CA certificates can
+    /// still use an endpoint without TLS.
     tls_env: OnceLock<Result<Env, String>>,
     idle: Mutex<Vec<IdleConnection>>,
     /// `None` only while it is dropped.
@@ -62,7 +66,8 @@ struct IdleConnection {
 }
 
 impl Drop for PoolState {
-    /// Shuts the runtime down in the background, because an async task may drop this and must not wait for threads.
+    /// Shuts the runtime down in the background, because an async task may drop this and must not
+    /// wait for threads.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -71,7 +76,8 @@ impl Drop for PoolState {
 }
 
 impl ConnectionPool {
-    /// Creates an empty connection pool with its own runtime. A `ca_file` is read at once, so that a wrong path fails here. Otherwise TLS is set up at its first use.
+    /// Creates an empty connection pool with its own runtime. A `ca_file` is read at once, so that
+    /// a wrong path fails here. Otherwise TLS is set up at its first use.
     pub(crate) fn new(env: &Env, ca_file: Option<&Path>) -> Result<ConnectionPool, String> {
         let tls_env = match ca_file {
             Some(_) => OnceLock::from(Ok(env_with_tls(env, ca_file)?)),
@@ -93,7 +99,8 @@ impl ConnectionPool {
         })))
     }
 
-    /// Runs `work` on the pool's own threads, away from those that serve clients. Dropping the future cancels it. `None` if the threads have ended.
+    /// Runs `work` on the pool's own threads, away from those that serve clients. Dropping the
+    /// future cancels it. `None` if the threads have ended.
     pub(crate) async fn run_on_pool_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -107,7 +114,9 @@ impl ConnectionPool {
         tasks.join_next().await?.ok()
     }
 
-    /// Sends a request over an idle connection to its server, or over a new one, and reads the whole response. Fails if no byte moves for too long. After a success, the connection goes back to the pool.
+    /// Sends a request over an idle connection to its server, or over a new one, and reads the
+    /// whole response. Fails if no byte moves for too long. After a success, the connection goes
+    /// back to the pool.
     async fn round_trip(&self, request: HttpRequest) -> Result<HttpResponse, AttemptError> {
         let url = request.uri();
         let server = format!("{:?}{:?}", url.scheme(), url.authority());
@@ -136,7 +145,8 @@ impl ConnectionPool {
         Ok(response)
     }
 
-    /// Takes the most recently used idle connection to `server`. Also drops the idle connections that are closed or too old.
+    /// Takes the most recently used idle connection to `server`. Also drops the idle connections
+    /// that are closed or too old.
     fn take_idle(&self, server: &str) -> Option<Connection> {
         let mut idle = self.0.idle.lock();
         let now = self.0.plain_env.clock.monotonic();
@@ -153,7 +163,8 @@ impl ConnectionPool {
         Some(idle.remove(index).connection)
     }
 
-    /// Opens a connection to the server of `url`, with TLS for `https`. Limits the kernel's send buffer, so that the socket's counters show the progress of an upload.
+    /// Opens a connection to the server of `url`, with TLS for `https`. Limits the kernel's send
+    /// buffer, so that the socket's counters show the progress of an upload.
     async fn connect_to(&self, url: &Uri) -> Result<Connection, web::HttpError> {
         let PoolState {
             plain_env, tls_env, ..
@@ -173,7 +184,8 @@ impl ConnectionPool {
     }
 }
 
-/// Sends a request of the `object_store` library over `connection`, and reads the whole response into memory.
+/// Sends a request of the `object_store` library over `connection`, and reads the whole response
+/// into memory.
 async fn send_request(
     connection: &mut Connection,
     request: HttpRequest,
@@ -195,7 +207,8 @@ async fn send_request(
     Ok(Response::from_parts(head, body))
 }
 
-/// Decides whether a failed connection is worth a retry. A rejected TLS handshake, as for a bad certificate, is permanent, and shows as `InvalidData`. Every other failure is transient.
+/// Decides whether a failed connection is worth a retry. A rejected TLS handshake, as for a bad
+/// certificate, is permanent, and shows as `InvalidData`. Every other failure is transient.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn classify_connection_error(failure: web::HttpError) -> AttemptError {
     let causes = std::iter::successors(Some(&*failure as &dyn Error), |root_cause| {
@@ -208,13 +221,15 @@ fn classify_connection_error(failure: web::HttpError) -> AttemptError {
     }
 }
 
-/// A copy of `env` that connects with TLS, and trusts the certificates in `ca_file` or else those of the system.
+/// A copy of `env` that connects with TLS, and trusts the certificates in `ca_file` or else those
+/// of the system.
 fn env_with_tls(env: &Env, ca_file: Option<&Path>) -> Result<Env, String> {
     security::dial_trusting(env, ca_file).map_err(|error| error.to_string())
 }
 
 impl HttpService for ConnectionPool {
-    /// Sends a request of the `object_store` library on the pool's threads, and wraps a failure in the library's error type.
+    /// Sends a request of the `object_store` library on the pool's threads, and wraps a failure in
+    /// the library's error type.
     fn call<'a, 'b>(
         &'a self,
         request: HttpRequest,

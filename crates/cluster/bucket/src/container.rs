@@ -1,6 +1,7 @@
 //! The credentials that a container gets from the URL in `AWS_CONTAINER_CREDENTIALS_FULL_URI`.
 //!
-//! `object_store` uses that URL only with a token in a file. Without one, it would take the role of the machine.
+//! `object_store` uses that URL only with a token in a file. Without one, it would take the role of
+//! the machine.
 
 use std::sync::Arc;
 
@@ -72,7 +73,8 @@ impl ContainerCredentials {
         Ok(cached.insert(self.fetch().await?).credential.clone())
     }
 
-    /// Fetches temporary AWS credentials from the container's credentials endpoint, and works out when to renew them.
+    /// Fetches temporary AWS credentials from the container's credentials endpoint, and works out
+    /// when to renew them.
     async fn fetch(&self) -> Result<CachedCredential, AttemptError> {
         let permanent_error = |problem: &str| {
             AttemptError::from(BucketError::Failed(format!(

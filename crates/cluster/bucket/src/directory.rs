@@ -1,6 +1,8 @@
-//! A directory as a bucket. An object is a file, which is synced under another name and then renamed.
+//! A directory as a bucket. An object is a file, which is synced under another name and then
+//! renamed.
 //!
-//! A crash can leave such a file. Its name begins with that of the object, so it is deleted at the same time.
+//! A crash can leave such a file. Its name begins with that of the object, so it is deleted at the
+//! same time.
 //!
 //! The directories below the root are private, so that other local users cannot read the records.
 
@@ -20,9 +22,11 @@ use crate::store::{
 
 /// A network file system can hang, and must not take all threads then.
 const THREADS_MAX: usize = 16;
-/// A file system does not show its progress inside a call. So a file is read, or written and synced, in chunks of this size.
+/// A file system does not show its progress inside a call. So a file is read, or written and
+/// synced, in chunks of this size.
 const CHUNK_BYTES: usize = 2 << 20;
-/// A write syncs at least so many ancestors of the file's directory. Another thread may have created one just now, and not have synced it yet.
+/// A write syncs at least so many ancestors of the file's directory. Another thread may have
+/// created one just now, and not have synced it yet.
 const SYNCED_ANCESTORS_MIN: usize = 4;
 
 /// Counts the steps that a blocking thread has finished.
@@ -54,7 +58,8 @@ impl DirectoryStore {
         }
     }
 
-    /// Runs `work` with the path of the object `name` on a blocking thread. Fails if `work` reports no progress for too long, and classifies an I/O error as transient or permanent.
+    /// Runs `work` with the path of the object `name` on a blocking thread. Fails if `work` reports
+    /// no progress for too long, and classifies an I/O error as transient or permanent.
     fn run_blocking<'a, T: Send + 'static>(
         &'a self,
         name: &'a str,
@@ -106,14 +111,16 @@ impl Store for DirectoryStore {
         }))
     }
 
-    /// Writes an object as a file, durably and atomically: under a temporary name, and then by a rename.
+    /// Writes an object as a file, durably and atomically: under a temporary name, and then by a
+    /// rename.
     fn put<'a>(&'a self, name: &'a str, content: Bytes, mode: WriteMode) -> AttemptFuture<'a, ()> {
         let random_suffix = self.env.random.next_u64();
         let private_root = self.has_private_root.then(|| self.root.clone());
         let top_dir = name.split_once('/').map(|(first, _)| self.root.join(first));
         self.run_blocking(name, move |disk, path, progress| {
             if let Some(dir) = top_dir {
-                // Earlier releases left its permissions to the umask. A failure is ignored: it may be missing, or belong to another node's user.
+                // Earlier releases left its permissions to the umask. A failure is ignored: it may
+                // be missing, or belong to another node's user.
                 let _ = disk.make_private(&dir);
             }
 
@@ -134,7 +141,8 @@ impl Store for DirectoryStore {
                 let _ = disk.remove_file(&temp_path);
             }
 
-            // A failed write must not be reported as a missing or damaged object. Only a read can find that.
+            // A failed write must not be reported as a missing or damaged object. Only a read can
+            // find that.
             outcome.map_err(|error| match error.kind() {
                 ErrorKind::NotFound | ErrorKind::FileTooLarge => io::Error::other(error),
                 _ => error,
@@ -142,7 +150,8 @@ impl Store for DirectoryStore {
         })
     }
 
-    /// Reads the file of an object, in chunks that each report progress. Fails if it has more than `bytes_max`.
+    /// Reads the file of an object, in chunks that each report progress. Fails if it has more than
+    /// `bytes_max`.
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> AttemptFuture<'a, Bytes> {
         self.run_blocking(name, move |disk, path, progress| {
             let file = disk.open(path, OpenMode::Read)?;
@@ -185,7 +194,8 @@ impl Store for DirectoryStore {
     }
 }
 
-/// Writes `content` durably to `path`: syncs it under the name `temp_path`, renames it, and syncs the parent directories. If `private_root` is missing, it is created for its owner only.
+/// Writes `content` durably to `path`: syncs it under the name `temp_path`, renames it, and syncs
+/// the parent directories. If `private_root` is missing, it is created for its owner only.
 fn write_atomically(
     disk: &dyn Disk,
     private_root: Option<&Path>,
@@ -214,7 +224,8 @@ fn write_atomically(
         file.sync_data()?;
     }
 
-    // Drop the file from the page cache. The check of an upload then reads the disk, and old records take no memory from live ones.
+    // Drop the file from the page cache. The check of an upload then reads the disk, and old
+    // records take no memory from live ones.
     file.evict();
     disk.rename(temp_path, path)?;
     let dirs_to_sync = dir
@@ -222,7 +233,8 @@ fn write_atomically(
         .take(missing_dirs.max(SYNCED_ANCESTORS_MIN) + 1);
     for (depth, ancestor) in dirs_to_sync.enumerate() {
         let outcome = disk.sync_dir(ancestor);
-        // This write has changed only the directories up to this depth. The others are synced in case another thread has just created them.
+        // This write has changed only the directories up to this depth. The others are synced in
+        // case another thread has just created them.
         if depth <= missing_dirs {
             outcome?;
         }
@@ -230,7 +242,8 @@ fn write_atomically(
     Ok(())
 }
 
-/// Adds the object names of all files below `path` to `names`, each as `prefix/relative path`, until there are `count_max`. A missing directory has none.
+/// Adds the object names of all files below `path` to `names`, each as `prefix/relative path`,
+/// until there are `count_max`. A missing directory has none.
 fn list_recursively(
     disk: &dyn Disk,
     path: &Path,

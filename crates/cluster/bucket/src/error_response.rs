@@ -32,7 +32,8 @@ const TRANSIENT_CODES: &[&str] = &[
     "TooManyRequestsException",
 ];
 
-/// A server's error response. The rest of its body is left out, because it can repeat the request with its token.
+/// A server's error response. The rest of its body is left out, because it can repeat the request
+/// with its token.
 #[derive(Debug)]
 pub(crate) struct ErrorResponse {
     /// `None` for a single key of DeleteObjects, which responds with 200 as a whole.
@@ -41,7 +42,8 @@ pub(crate) struct ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// Extracts the HTTP status and the S3 error code from an error of the `object_store` library. `None` if no server has responded.
+    /// Extracts the HTTP status and the S3 error code from an error of the `object_store` library.
+    /// `None` if no server has responded.
     pub(crate) fn from_store_error(error: &object_store::Error) -> Option<ErrorResponse> {
         if let Some(retry_error) = find_cause::<RetryError>(error) {
             let code = retry_error.body().and_then(error_code).unwrap_or_default();
@@ -51,7 +53,8 @@ impl ErrorResponse {
             });
         }
 
-        // The library has no public type for the error of a single key of DeleteObjects, so its text is parsed.
+        // The library has no public type for the error of a single key of DeleteObjects, so its
+        // text is parsed.
         let text = error.to_string();
         let (_, code) = text.strip_suffix(')')?.rsplit_once("(code: ")?;
         Some(ErrorResponse {
@@ -79,7 +82,8 @@ impl ErrorResponse {
 }
 
 impl From<ErrorResponse> for AttemptError {
-    /// Classifies a server's error response as transient or permanent, with its status and code as the message.
+    /// Classifies a server's error response as transient or permanent, with its status and code as
+    /// the message.
     fn from(response: ErrorResponse) -> AttemptError {
         let status = response
             .status
@@ -112,7 +116,8 @@ impl From<object_store::Error> for AttemptError {
                 .map(ToString::to_string)
                 .unwrap_or_default(),
         );
-        // The only other error of a request is a redirect without a target, which means a wrong region.
+        // The only other error of a request is a redirect without a target, which means a wrong
+        // region.
         if find_cause::<RetryError>(&error).is_some() {
             BucketError::Failed(root_cause).into()
         } else {

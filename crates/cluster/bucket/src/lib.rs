@@ -1,6 +1,8 @@
 //! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
 //!
-//! Most callers name an object after its content. So a write may be repeated, or land after its caller has timed out, and the store needs no conditional writes. An attempt lasts for as long as it makes progress. A request is retried with exponential backoff, unless the error is permanent.
+//! Most callers name an object after its content. So a write may be repeated, or land after its
+//! caller has timed out, and the store needs no conditional writes. An attempt lasts for as long as
+//! it makes progress. A request is retried with exponential backoff, unless the error is permanent.
 
 mod connections;
 mod container;
@@ -24,7 +26,8 @@ use crate::store::{AttemptError, AttemptFuture, STALL_TIMEOUT, Store, WriteMode}
 /// The pauses between two attempts double from the first to the longest.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// How long a request is retried by default. A node then reports the failure on its health page, and tries again in its next cycle.
+/// How long a request is retried by default. A node then reports the failure on its health page,
+/// and tries again in its next cycle.
 pub const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Objects in one request to delete, which is the limit of S3.
 const DELETE_BATCH_MAX: usize = 1_000;
@@ -38,7 +41,8 @@ pub struct BucketTraffic {
     pub bytes_read: AtomicU64,
     /// Attempts that have failed.
     pub failures: AtomicU64,
-    /// The cause of the latest failed attempt, if its request has waited for longer than [`DEFAULT_RETRY_TIMEOUT`].
+    /// The cause of the latest failed attempt, if its request has waited for longer than
+    /// [`DEFAULT_RETRY_TIMEOUT`].
     pub slow_request_cause: Mutex<Option<String>>,
 }
 
@@ -59,7 +63,8 @@ impl std::fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    /// Creates the client for the S3 bucket or the directory that the URL in `config` names. It checks the settings, and sends no request yet. The error says what to change.
+    /// Creates the client for the S3 bucket or the directory that the URL in `config` names. It
+    /// checks the settings, and sends no request yet. The error says what to change.
     pub fn open(env: &Env, config: &BucketConfig) -> Result<Bucket, String> {
         let url = config.url.trim();
         let (scheme, location) = url.split_once("://").unwrap_or_default();
@@ -93,7 +98,8 @@ impl Bucket {
         }
     }
 
-    /// A handle to this bucket that creates a missing directory for its owner only. An existing directory keeps its permissions.
+    /// A handle to this bucket that creates a missing directory for its owner only. An existing
+    /// directory keeps its permissions.
     #[must_use]
     pub fn with_private_root(&self) -> Bucket {
         let store = self
@@ -136,7 +142,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Stores an object, reads it back, and fails unless the content is the same. A checksum is not enough, because some stores accept a wrong one.
+    /// Stores an object, reads it back, and fails unless the content is the same. A checksum is not
+    /// enough, because some stores accept a wrong one.
     #[env::boxed]
     pub async fn put_verified(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         self.put(name, content.clone()).await?;
@@ -158,7 +165,8 @@ impl Bucket {
         }
     }
 
-    /// Stores an object whose name does not follow from its content. Returns false if a different object already has the name.
+    /// Stores an object whose name does not follow from its content. Returns false if a different
+    /// object already has the name.
     #[env::boxed]
     pub async fn put_if_absent(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
@@ -167,7 +175,8 @@ impl Bucket {
                 .put(name, content.clone(), WriteMode::KeepExisting)
         })
         .await?;
-        // Compare the content: an attempt that timed out may have stored the object, so that the retry found the name taken.
+        // Compare the content: an attempt that timed out may have stored the object, so that the
+        // retry found the name taken.
         match self.get(name, bytes).await {
             // The stored object is larger than `content`.
             Err(BucketError::Damaged(_)) => Ok(false),
@@ -187,7 +196,8 @@ impl Bucket {
         Ok(content)
     }
 
-    /// The full names of up to `count_max` objects below `prefix`, at any depth. Most stores sort them by their bytes.
+    /// The full names of up to `count_max` objects below `prefix`, at any depth. Most stores sort
+    /// them by their bytes.
     #[env::boxed]
     pub async fn list(&self, prefix: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
         self.with_retries(&|| self.store.list(prefix, count_max))
@@ -203,7 +213,9 @@ impl Bucket {
         Ok(())
     }
 
-    /// Runs `request`, and retries transient failures with backoff until the retry timeout has passed. Counts the failed attempts, and publishes the cause of a slow request for the health page.
+    /// Runs `request`, and retries transient failures with backoff until the retry timeout has
+    /// passed. Counts the failed attempts, and publishes the cause of a slow request for the health
+    /// page.
     async fn with_retries<'a, T>(
         &self,
         request: &(dyn Fn() -> AttemptFuture<'a, T> + Sync),

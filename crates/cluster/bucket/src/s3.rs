@@ -1,6 +1,7 @@
 //! S3 as a bucket, through `object_store`.
 //!
-//! Without keys, that library asks the machine's metadata address. So each source of credentials is checked here first.
+//! Without keys, that library asks the machine's metadata address. So each source of credentials is
+//! checked here first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,8 +55,8 @@ const INSTANCE_VARIABLES: [EnvSetting; 4] = [
 
 pub(crate) struct S3 {
     client: AmazonS3,
-    /// A second client, which sends `remote.storage.checksum`. It is dropped once the server has accepted an upload
-    /// only without a checksum.
+    /// A second client, which sends `remote.storage.checksum`. It is dropped once the server has
+    /// accepted an upload only without a checksum.
     checksum_client: Mutex<Option<AmazonS3>>,
     /// A third client, for stores without DeleteObjects.
     single_delete_client: AmazonS3,
@@ -67,7 +68,9 @@ pub(crate) struct S3 {
 }
 
 impl S3 {
-    /// Builds the S3 clients: a plain one, one that sends checksums, and one for stores without DeleteObjects. `location` is the URL without its scheme: the bucket's name and an optional prefix.
+    /// Builds the S3 clients: a plain one, one that sends checksums, and one for stores without
+    /// DeleteObjects. `location` is the URL without its scheme: the bucket's name and an optional
+    /// prefix.
     pub(crate) fn open(env: &Env, config: &BucketConfig, location: &str) -> Result<S3, String> {
         let (bucket_name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let is_valid_name = |text: &str| {
@@ -91,7 +94,8 @@ impl S3 {
             .with_bucket_name(bucket_name)
             .with_region(address.region)
             .with_virtual_hosted_style_request(address.is_virtual_hosted)
-            // `Bucket` retries the requests. The library's retries would cover neither the directory store nor a request that hangs.
+            // `Bucket` retries the requests. The library's retries would cover neither the
+            // directory store nor a request that hangs.
             .with_retry(RetryConfig {
                 max_retries: 0,
                 ..RetryConfig::default()
@@ -148,7 +152,8 @@ impl S3 {
             .map_err(|error| BucketError::Failed(error.to_string()))
     }
 
-    /// Stores one object, with a checksum. If the server rejects that but accepts the same upload without one, no later upload has a checksum.
+    /// Stores one object, with a checksum. If the server rejects that but accepts the same upload
+    /// without one, no later upload has a checksum.
     async fn upload(
         &self,
         path: &Path,
@@ -190,7 +195,8 @@ impl S3 {
         let path = path.clone();
         let payload = content.clone().into();
 
-        // The library computes the checksum on the thread that calls it, which must not be one that serves clients.
+        // The library computes the checksum on the thread that calls it, which must not be one that
+        // serves clients.
         let upload = async move { client.put_opts(&path, payload, mode.into()).await.map(drop) };
         let cancelled = || {
             Err(object_store::Error::Generic {
@@ -204,7 +210,9 @@ impl S3 {
             .unwrap_or_else(cancelled)
     }
 
-    /// Stores an object unless one has its name, which is no error. On a store without conditional writes, it checks with a GET first, so there two writers at the same moment can both succeed.
+    /// Stores an object unless one has its name, which is no error. On a store without conditional
+    /// writes, it checks with a GET first, so there two writers at the same moment can both
+    /// succeed.
     async fn upload_if_absent(&self, path: &Path, content: &Bytes) -> object_store::Result<()> {
         if !self.lacks_conditional_writes.load(Ordering::Relaxed) {
             let outcome = self.upload(path, content, PutMode::Create).await;
@@ -212,7 +220,8 @@ impl S3 {
                 Some(response) if response.is_unsupported() => {
                     self.lacks_conditional_writes.store(true, Ordering::Relaxed);
                 }
-                // The library takes 409 for an existing object too, but that status asks for another attempt.
+                // The library takes 409 for an existing object too, but that status asks for
+                // another attempt.
                 Some(ErrorResponse {
                     status: Some(StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED),
                     ..
@@ -258,7 +267,8 @@ pub(crate) struct BucketAddress {
 }
 
 impl BucketAddress {
-    /// Determines the region, the endpoint and the addressing style of a bucket. Settings come before AWS's environment variables, which `env_var` reads.
+    /// Determines the region, the endpoint and the addressing style of a bucket. Settings come
+    /// before AWS's environment variables, which `env_var` reads.
     pub(crate) fn resolve(
         config: &BucketConfig,
         bucket: &str,
@@ -301,7 +311,8 @@ impl BucketAddress {
     }
 }
 
-/// Validates and normalizes the URL of an endpoint. Removes the scheme's default port, as the request signature does.
+/// Validates and normalizes the URL of an endpoint. Removes the scheme's default port, as the
+/// request signature does.
 fn normalize_endpoint(text: &str) -> Result<String, String> {
     let text = text.trim().trim_end_matches('/');
     let url = text
@@ -322,7 +333,9 @@ fn normalize_endpoint(text: &str) -> Result<String, String> {
         .to_ascii_lowercase())
 }
 
-/// Returns the credential settings for the `object_store` library: the configured keys, or the AWS environment variables of the chosen source, which `env_var` reads. Fails if keys are incomplete, because the library would then fall back to the machine's role.
+/// Returns the credential settings for the `object_store` library: the configured keys, or the AWS
+/// environment variables of the chosen source, which `env_var` reads. Fails if keys are incomplete,
+/// because the library would then fall back to the machine's role.
 pub(crate) fn credential_settings(
     source: &BucketCredentials,
     env_var: &dyn Fn(&str) -> Option<String>,
@@ -375,7 +388,9 @@ pub(crate) fn credential_settings(
     }
 }
 
-/// The full URL of a container's credentials endpoint, if the `object_store` library would ignore it because there is no token file. `None` also if there is a relative URL, which comes first as in the AWS SDKs.
+/// The full URL of a container's credentials endpoint, if the `object_store` library would ignore
+/// it because there is no token file. `None` also if there is a relative URL, which comes first as
+/// in the AWS SDKs.
 pub(crate) fn container_url_without_token_file(settings: &[(Key, String)]) -> Option<&String> {
     let get = |setting| {
         settings
@@ -401,7 +416,8 @@ impl Store for S3 {
         })
     }
 
-    /// Downloads an object. One with more than `bytes_max` cannot be what was stored, so it counts as damaged.
+    /// Downloads an object. One with more than `bytes_max` cannot be what was stored, so it counts
+    /// as damaged.
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> AttemptFuture<'a, Bytes> {
         Box::pin(async move {
             match self.client.get(&self.path(name)?).await {
@@ -417,7 +433,8 @@ impl Store for S3 {
         })
     }
 
-    /// The names of up to `count_max` objects below `prefix`, relative to the bucket's configured prefix.
+    /// The names of up to `count_max` objects below `prefix`, relative to the bucket's configured
+    /// prefix.
     fn list<'a>(&'a self, prefix: &'a str, count_max: usize) -> AttemptFuture<'a, Vec<String>> {
         Box::pin(async move {
             let mut objects = self.client.list(Some(&self.path(prefix)?)).take(count_max);
@@ -436,7 +453,8 @@ impl Store for S3 {
         })
     }
 
-    /// Deletes objects with one DeleteObjects request, or one by one if the store lacks that operation.
+    /// Deletes objects with one DeleteObjects request, or one by one if the store lacks that
+    /// operation.
     fn delete<'a>(&'a self, names: &'a [String]) -> AttemptFuture<'a, ()> {
         Box::pin(async move {
             let paths = names

@@ -7,11 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// An attempt fails once it has made no progress for so long. The AWS SDKs wait 30 to 60 seconds for a byte.
+/// An attempt fails once it has made no progress for so long. The AWS SDKs wait 30 to 60 seconds
+/// for a byte.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs `work` for as long as the counter `progress` keeps changing, however long that takes. Fails once it has stood still for the stall timeout.
+/// Runs `work` for as long as the counter `progress` keeps changing, however long that takes. Fails
+/// once it has stood still for the stall timeout.
 pub(crate) async fn run_with_stall_timeout<T>(
     progress: impl Fn() -> u64,
     work: impl Future<Output = T>,
@@ -81,7 +83,8 @@ pub(crate) enum WriteMode {
 
 /// One attempt of each operation of a [`crate::Bucket`].
 pub(crate) trait Store: Send + Sync {
-    /// A copy of this store that keeps other users of the machine out of a root directory that it creates. `None` if it has no such directory.
+    /// A copy of this store that keeps other users of the machine out of a root directory that it
+    /// creates. `None` if it has no such directory.
     fn with_private_root(&self) -> Option<Arc<dyn Store>> {
         None
     }

@@ -99,7 +99,8 @@ impl Admin {
         }
     }
 
-    /// Sends a request to `target`, and retries with backoff until `parse_response` accepts the response, the error is not retriable, or the request timeout has passed.
+    /// Sends a request to `target`, and retries with backoff until `parse_response` accepts the
+    /// response, the error is not retriable, or the request timeout has passed.
     ///
     /// `build_request` receives the negotiated API version, for requests whose fields depend on it.
     async fn send_with_retries<R: Request, T>(
@@ -143,7 +144,8 @@ impl Admin {
         }
     }
 
-    /// Makes one attempt: connects to `target`, builds the request for the negotiated API version, and parses the response.
+    /// Makes one attempt: connects to `target`, builds the request for the negotiated API version,
+    /// and parses the response.
     async fn send_once<R: Request, T>(
         &self,
         target: TargetNode<'_>,
@@ -156,7 +158,8 @@ impl Admin {
     }
 }
 
-/// Turns a non-zero Kafka error code into an error. The error names the API `R`, the `subject` of the request (such as a topic), and the broker's `message`.
+/// Turns a non-zero Kafka error code into an error. The error names the API `R`, the `subject` of
+/// the request (such as a topic), and the broker's `message`.
 fn check_error_code<R: Request>(
     code: i16,
     message: Option<&str>,

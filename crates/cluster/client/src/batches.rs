@@ -1,4 +1,5 @@
-//! Sends batches that the caller has built and given sequence numbers. Each call is one attempt, without retries.
+//! Sends batches that the caller has built and given sequence numbers. Each call is one attempt,
+//! without retries.
 
 use bytes::Bytes;
 use records::{Offset, ProducerEpoch, ProducerId, Timestamp};
@@ -21,7 +22,8 @@ const PRODUCE_TOPIC_NAMES_MAX_VERSION: i16 = 12;
 /// Where a batch was written.
 #[derive(Clone, Debug)]
 pub struct Appended {
-    /// `None` with acks=0, and when the broker recognizes a duplicate but no longer knows its offset.
+    /// `None` with acks=0, and when the broker recognizes a duplicate but no longer knows its
+    /// offset.
     pub base_offset: Option<Offset>,
     /// The broker's timestamp, if the topic uses append time.
     pub append_time: Option<Timestamp>,
@@ -46,7 +48,8 @@ impl From<ClientError> for AppendError {
 }
 
 impl Cluster {
-    /// Requests a new producer id and epoch from any broker, for an idempotent producer. Does not retry.
+    /// Requests a new producer id and epoch from any broker, for an idempotent producer. Does not
+    /// retry.
     #[env::boxed]
     pub async fn init_producer_id(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let request = InitProducerIdRequest {
@@ -67,7 +70,8 @@ impl Cluster {
         ))
     }
 
-    /// Sends one batch to the leader of a partition in a Produce request, without retries. With a `topic_id`, a topic that was recreated under the same name counts as unknown.
+    /// Sends one batch to the leader of a partition in a Produce request, without retries. With a
+    /// `topic_id`, a topic that was recreated under the same name counts as unknown.
     #[env::boxed]
     pub async fn produce_batch(
         &self,
@@ -138,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Reads a producer's last sequence number from the leader of a partition. The batch may not be replicated yet. `None` if the leader has no state for the producer.
+    /// Reads a producer's last sequence number from the leader of a partition. The batch may not be
+    /// replicated yet. `None` if the leader has no state for the producer.
     #[env::boxed]
     pub async fn last_sequence(
         &self,
@@ -220,7 +225,8 @@ fn parse_produce_response(
 }
 
 impl ClientError {
-    /// Whether the broker has lost the idempotent producer's id, epoch or sequence, or has different ones. The producer then needs a new id.
+    /// Whether the broker has lost the idempotent producer's id, epoch or sequence, or has
+    /// different ones. The producer then needs a new id.
     #[must_use]
     pub fn is_producer_state_lost(&self) -> bool {
         matches!(

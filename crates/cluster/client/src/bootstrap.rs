@@ -1,7 +1,8 @@
-//! Parses bootstrap addresses as people write them: `host`, `host:port`, a listener from a broker's settings
-//! (`PLAINTEXT://host:port`), an IPv6 address, or a list of these.
+//! Parses bootstrap addresses as people write them: `host`, `host:port`, a listener from a broker's
+//! settings (`PLAINTEXT://host:port`), an IPv6 address, or a list of these.
 //!
-//! An invalid address is refused here with its cause, before any name is resolved or any connection is opened.
+//! An invalid address is refused here with its cause, before any name is resolved or any connection
+//! is opened.
 
 use std::net::Ipv6Addr;
 
@@ -19,7 +20,8 @@ pub(crate) struct ClientSecurity {
     pub(crate) has_sasl: bool,
 }
 
-/// Parses a list of bootstrap servers, separated by commas, semicolons or spaces. Returns each as `host:port`.
+/// Parses a list of bootstrap servers, separated by commas, semicolons or spaces. Returns each as
+/// `host:port`.
 pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>, ClientError> {
     // Strip quotes, which a file of environment variables may leave in the value.
     let list = list.trim().trim_matches(['"', '\'']);
@@ -42,7 +44,8 @@ pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>,
     Ok(parsed)
 }
 
-/// Normalizes one address to `host:port`. `Err` says what is wrong with it, and what to write instead.
+/// Normalizes one address to `host:port`. `Err` says what is wrong with it, and what to write
+/// instead.
 fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String> {
     let address = match entry.split_once("://") {
         Some((listener, address)) => {
@@ -80,7 +83,8 @@ fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String
             Some((host, port)) => Ok(format!("{host}:{}", parse_port(port)?)),
             None => Err("the host is missing".to_owned()),
         },
-        // Several colons: an IPv6 address without brackets, whose last group may be meant as a port.
+        // Several colons: an IPv6 address without brackets, whose last group may be meant as a
+        // port.
         _ => {
             check_ipv6(address)?;
             if let Some((host, port)) = address.rsplit_once(':')
@@ -99,7 +103,8 @@ fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String
     }
 }
 
-/// Rejects the `name` before `://` in a bootstrap address if it implies TLS or SASL which the client is not configured for, or if it is an HTTP scheme.
+/// Rejects the `name` before `://` in a bootstrap address if it implies TLS or SASL which the
+/// client is not configured for, or if it is an HTTP scheme.
 fn check_listener_name(name: &str, security: ClientSecurity) -> Result<(), String> {
     let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !security.has_tls;
     let lacks_sasl = name.contains("sasl") && !security.has_sasl;

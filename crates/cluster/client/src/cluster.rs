@@ -1,11 +1,13 @@
 //! A cluster as a client sees it: connections to its nodes, and cached metadata.
 //!
 //! Owns one connection per node, opened on first use and reopened after it broke, and a cache of
-//! topics and coordinators. Handles with their own connections ([`Cluster::with_separate_connections`])
-//! share the cache. A caller that finds a stale entry removes it ([`Cluster::invalidate_topic`],
-//! [`Cluster::invalidate_coordinator`]), and the next use reads it again.
+//! topics and coordinators. Handles with their own connections
+//! ([`Cluster::with_separate_connections`]) share the cache. A caller that finds a stale entry
+//! removes it ([`Cluster::invalidate_topic`], [`Cluster::invalidate_coordinator`]), and the next
+//! use reads it again.
 //!
-//! Locks: `cache` and `connections` are held for map operations only, never across an await. A slot's lock is held while its connection opens, so that many callers open only one.
+//! Locks: `cache` and `connections` are held for map operations only, never across an await. A
+//! slot's lock is held while its connection opens, so that many callers open only one.
 
 mod rotation;
 
@@ -156,7 +158,8 @@ impl Cluster {
             .map(drop)
     }
 
-    /// Returns a connection to the first broker or bootstrap server that can be reached. It starts with the one that was used last, so that the client sees its own changes.
+    /// Returns a connection to the first broker or bootstrap server that can be reached. It starts
+    /// with the one that was used last, so that the client sees its own changes.
     pub async fn connect_to_any(&self) -> Result<Connection, ClientError> {
         let addresses = {
             let mut cache = self.inner.cache.lock();
@@ -167,7 +170,8 @@ impl Cluster {
                     .iter()
                     .map(crate::metadata::Broker::address),
             );
-            // Add the bootstrap servers, because a broker that is cut off from its cluster may list only itself.
+            // Add the bootstrap servers, because a broker that is cut off from its cluster may list
+            // only itself.
             for address in &self.inner.bootstrap {
                 if !addresses.contains(address) {
                     addresses.push(address.clone());
@@ -212,7 +216,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a connection to the controller. Falls back on any broker if the controller is unknown or cannot be reached.
+    /// Returns a connection to the controller. Falls back on any broker if the controller is
+    /// unknown or cannot be reached.
     pub async fn connect_to_controller(&self) -> Result<Connection, ClientError> {
         let controller = self.inner.cache.lock().info.controller;
         match controller {
@@ -224,7 +229,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the id of and a connection to every broker that can be reached. Fails only if none can.
+    /// Returns the id of and a connection to every broker that can be reached. Fails only if none
+    /// can.
     pub(crate) async fn connect_to_all(&self) -> Result<Vec<(i32, Connection)>, ClientError> {
         let ids: Vec<_> = self.info().brokers.iter().map(|broker| broker.id).collect();
         let mut connections = Vec::with_capacity(ids.len());
@@ -243,8 +249,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A lost connection also
-    /// invalidates the cached topics.
+    /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A
+    /// lost connection also invalidates the cached topics.
     async fn connect_to_address(&self, address: &str) -> Result<Connection, ClientError> {
         let slot = self
             .connections
@@ -258,14 +264,16 @@ impl Cluster {
         }
 
         if slot.take().is_some() {
-            // A broker that is cut off from its cluster closes its connections, so the cached leaders may be stale.
+            // A broker that is cut off from its cluster closes its connections, so the cached
+            // leaders may be stale.
             self.inner.cache.lock().topics.clear();
             self.suspect_stale_metadata();
         }
 
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
-                // The cluster has responded before, so the address is a broker's. It has probably died during the handshake, which is retriable.
+                // The cluster has responded before, so the address is a broker's. It has probably
+                // died during the handshake, which is retriable.
                 Err(ClientError::NotKafka { address, reason })
                     if !self.inner.cache.lock().info.brokers.is_empty() =>
                 {
@@ -331,7 +339,8 @@ impl Cluster {
         self.suspect_stale_metadata();
     }
 
-    /// Records a failure that stale metadata would explain. If such failures continue, [`Cluster::connect_to_any`] switches to another node.
+    /// Records a failure that stale metadata would explain. If such failures continue,
+    /// [`Cluster::connect_to_any`] switches to another node.
     pub(crate) fn suspect_stale_metadata(&self) {
         self.inner
             .cache
@@ -340,7 +349,8 @@ impl Cluster {
             .record_stale_metadata(self.inner.env.clock.monotonic());
     }
 
-    /// Returns a topic from the cache, or reads it from the cluster with retries. With [`AutoCreate::Yes`], also waits until the broker has created it.
+    /// Returns a topic from the cache, or reads it from the cluster with retries. With
+    /// [`AutoCreate::Yes`], also waits until the broker has created it.
     async fn lookup_topic(
         &self,
         name: &str,
@@ -382,7 +392,8 @@ impl Cluster {
         (age <= self.inner.options.metadata_age_max).then(|| cached.topic.clone())
     }
 
-    /// Requests one topic's metadata once, and caches it. A topic that has no partitions yet gives a retriable error.
+    /// Requests one topic's metadata once, and caches it. A topic that has no partitions yet gives
+    /// a retriable error.
     async fn request_topic(
         &self,
         name: &str,
@@ -429,7 +440,8 @@ impl Cluster {
         topic
     }
 
-    /// Sends a Metadata request for the topics in `names`, or for all if it is `None`. Caches the brokers from the response, unless it lists none.
+    /// Sends a Metadata request for the topics in `names`, or for all if it is `None`. Caches the
+    /// brokers from the response, unless it lists none.
     #[env::boxed]
     async fn request_metadata(
         &self,
@@ -457,7 +469,8 @@ impl Cluster {
         Ok(response)
     }
 
-    /// Finds the leader of a partition in the topic's metadata. If it has none, drops the cached topic, so that a retry reads it again.
+    /// Finds the leader of a partition in the topic's metadata. If it has none, drops the cached
+    /// topic, so that a retry reads it again.
     pub(crate) async fn leader(
         &self,
         topic: &str,
@@ -489,7 +502,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a connection to the coordinator of the group or transactional id `key`. After a retriable error, looks the coordinator up again until the request timeout.
+    /// Returns a connection to the coordinator of the group or transactional id `key`. After a
+    /// retriable error, looks the coordinator up again until the request timeout.
     #[env::boxed]
     pub async fn connect_to_coordinator(
         &self,
@@ -521,7 +535,8 @@ impl Cluster {
         }
     }
 
-    /// Sends FindCoordinator for the group or transactional id `key` to any broker, caches the node id, and connects to that node.
+    /// Sends FindCoordinator for the group or transactional id `key` to any broker, caches the node
+    /// id, and connects to that node.
     async fn find_coordinator(
         &self,
         kind: CoordinatorKind,

@@ -44,7 +44,8 @@ pub(crate) struct Inner {
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`), negotiates API versions, and authenticates with SASL if the options say so.
+    /// Connects to `address` (`host:port`), negotiates API versions, and authenticates with SASL if
+    /// the options say so.
     #[env::boxed]
     pub async fn connect(
         env: &Env,
@@ -68,7 +69,8 @@ impl Connection {
                     })
                 })?;
 
-        // Authentication is outside of the connect timeout, because a broker delays its response to a wrong password.
+        // Authentication is outside of the connect timeout, because a broker delays its response to
+        // a wrong password.
         let credential = match &options.login {
             Some(login) => Box::pin(login.authenticate(env, &link, &versions)).await?,
             None => None,

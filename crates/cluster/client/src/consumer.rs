@@ -62,7 +62,8 @@ impl Consumer {
         }
     }
 
-    /// Replaces the assignment: reads these partitions from now on, each from the offset that its spec resolves to.
+    /// Replaces the assignment: reads these partitions from now on, each from the offset that its
+    /// spec resolves to.
     ///
     /// A timestamp after the last record stands for the end of the partition.
     pub async fn assign(
@@ -117,7 +118,8 @@ impl Consumer {
         match self.partitions.get_mut(topic_partition) {
             Some(state) => {
                 state.position = position;
-                // The caller has chosen the position, so there is no leader epoch to check it against for truncation.
+                // The caller has chosen the position, so there is no leader epoch to check it
+                // against for truncation.
                 state.validated_epoch = None;
                 true
             }
@@ -142,7 +144,8 @@ impl Consumer {
         self.partitions.values().all(|state| state.lag() == Some(0))
     }
 
-    /// The partitions in which an open transaction blocks this `read_committed` consumer before the high watermark, each with its position. `None` while any partition has more to read.
+    /// The partitions in which an open transaction blocks this `read_committed` consumer before the
+    /// high watermark, each with its position. `None` while any partition has more to read.
     #[must_use]
     pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         let lagging = self
@@ -162,7 +165,9 @@ impl Consumer {
             .collect()
     }
 
-    /// Fetches from all leaders at once, and returns the next records, in order within each partition. The result is empty if none arrive within `max_wait`, or after a retriable error. Cancelling the future loses no records.
+    /// Fetches from all leaders at once, and returns the next records, in order within each
+    /// partition. The result is empty if none arrive within `max_wait`, or after a retriable error.
+    /// Cancelling the future loses no records.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         let mut by_node = match self.plan_fetches().await {
             Ok(by_node) => by_node,
@@ -216,7 +221,8 @@ impl Consumer {
         }
     }
 
-    /// Handles a failed fetch. After a retriable error, sleeps briefly and returns no records, so that the next poll retries. Returns any other error.
+    /// Handles a failed fetch. After a retriable error, sleeps briefly and returns no records, so
+    /// that the next poll retries. Returns any other error.
     async fn handle_fetch_error(
         &self,
         error: ClientError,
@@ -230,7 +236,8 @@ impl Consumer {
         Ok(Vec::new())
     }
 
-    /// Builds one fetch request for each leader of the partitions that are not paused, by node id. Moves a position back if a new leader's log was truncated below it.
+    /// Builds one fetch request for each leader of the partitions that are not paused, by node id.
+    /// Moves a position back if a new leader's log was truncated below it.
     async fn plan_fetches(&mut self) -> Result<BTreeMap<i32, NodeFetch>, ClientError> {
         let mut by_node: BTreeMap<i32, NodeFetch> = BTreeMap::new();
         let mut active: Vec<_> = self
@@ -238,7 +245,8 @@ impl Consumer {
             .iter_mut()
             .filter(|(_, state)| !state.paused)
             .collect();
-        // Start with another partition in each poll, so that the size limit of a response starves none.
+        // Start with another partition in each poll, so that the size limit of a response starves
+        // none.
         let first = self.poll_count.checked_rem(active.len()).unwrap_or(0);
         active.rotate_left(first);
 
@@ -248,7 +256,8 @@ impl Consumer {
                 .leader(&topic_partition.topic, topic_partition.partition)
                 .await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
-            // The leader has changed: check for truncation (KIP-320). With `OffsetReset::Fail`, the position is never moved.
+            // The leader has changed: check for truncation (KIP-320). With `OffsetReset::Fail`, the
+            // position is never moved.
             if let Some(checked_epoch) = state
                 .validated_epoch
                 .filter(|validated_epoch| *validated_epoch < epoch)
@@ -269,7 +278,8 @@ impl Consumer {
                 }
             }
 
-            // The position now holds in the current epoch. One that was never validated stays so until a fetch succeeds.
+            // The position now holds in the current epoch. One that was never validated stays so
+            // until a fetch succeeds.
             state.validated_epoch = state
                 .validated_epoch
                 .map(|validated_epoch| validated_epoch.max(epoch));
@@ -296,7 +306,9 @@ impl Consumer {
         Ok(by_node)
     }
 
-    /// Appends the records of a Fetch response to `records`, and advances the positions. Adds partitions whose position is out of range to `out_of_range`, unless the reset policy is to fail. A partition's error does not stop the others.
+    /// Appends the records of a Fetch response to `records`, and advances the positions. Adds
+    /// partitions whose position is out of range to `out_of_range`, unless the reset policy is to
+    /// fail. A partition's error does not stop the others.
     fn process_fetch_response(
         &mut self,
         request: &NodeFetch,
@@ -376,7 +388,8 @@ impl Consumer {
     }
 }
 
-/// Updates a partition's state from its part of a fetch response, and appends its records to `records`.
+/// Updates a partition's state from its part of a fetch response, and appends its records to
+/// `records`.
 fn process_partition_data(
     options: &ConsumerOptions,
     topic_partition: &TopicPartition,
@@ -402,7 +415,8 @@ fn process_partition_data(
     decode::decode_batches(options, topic_partition, state, &bytes, aborted, records)
 }
 
-/// Sends one Fetch to `node`, which may wait up to `max_wait` for records. Names topics by id if all have one.
+/// Sends one Fetch to `node`, which may wait up to `max_wait` for records. Names topics by id if
+/// all have one.
 async fn fetch(
     cluster: &Cluster,
     options: &ConsumerOptions,

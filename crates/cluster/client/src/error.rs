@@ -204,7 +204,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// The error for a Kafka error `code` in the response to `api`. `subject` names what the request was about, such as a topic. An empty `message` counts as none.
+    /// The error for a Kafka error `code` in the response to `api`. `subject` names what the
+    /// request was about, such as a topic. An empty `message` counts as none.
     pub(crate) fn broker(
         api: &'static str,
         subject: impl Into<String>,

@@ -56,9 +56,13 @@ impl GroupConsumer {
         }
     }
 
-    /// Returns the next records of the assigned partitions, or none if none arrive within `max_wait`. First joins the group if this consumer is not a member or the group rebalances, which takes longer.
+    /// Returns the next records of the assigned partitions, or none if none arrive within
+    /// `max_wait`. First joins the group if this consumer is not a member or the group rebalances,
+    /// which takes longer.
     ///
-    /// If the coordinator rejects this member permanently, this and every later call return that error. It does so when another member takes over the instance id, or when the permission to read in the group is missing.
+    /// If the coordinator rejects this member permanently, this and every later call return that
+    /// error. It does so when another member takes over the instance id, or when the permission to
+    /// read in the group is missing.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         match self.membership.loss() {
             None if self.membership.is_member() => {}
@@ -120,7 +124,8 @@ impl GroupConsumer {
         self.membership.is_member() && self.consumer.is_at_end()
     }
 
-    /// Like [`Consumer::blocked_by_transactions`], but `None` while this consumer is not a member of its group.
+    /// Like [`Consumer::blocked_by_transactions`], but `None` while this consumer is not a member
+    /// of its group.
     #[must_use]
     pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         self.consumer
@@ -147,7 +152,8 @@ impl GroupConsumer {
         commit_result.and(leave_result)
     }
 
-    /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll then joins again.
+    /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll
+    /// then joins again.
     async fn commit_ignoring_rebalance(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
             Err(error)
@@ -162,8 +168,8 @@ impl GroupConsumer {
         }
     }
 
-    /// Joins the group, and positions each assigned partition at its committed offset, or as the reset option says if it has
-    /// none.
+    /// Joins the group, and positions each assigned partition at its committed offset, or as the
+    /// reset option says if it has none.
     async fn join(&mut self) -> Result<(), ClientError> {
         // Eager assignment: a member holds no partitions while the group rebalances.
         self.consumer.assign([]).await?;

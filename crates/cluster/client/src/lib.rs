@@ -1,7 +1,8 @@
 //! A client of Kafka's protocol: used between nodes, by the command line and by tests.
 //!
-//! The layers, from the bottom: [`Connection`] (one node: negotiation, pipelining, deadlines), [`Cluster`] (many nodes: metadata,
-//! leaders, coordinators, retries), and on top of that [`Producer`], [`Consumer`], [`GroupConsumer`] and [`Admin`].
+//! The layers, from the bottom: [`Connection`] (one node: negotiation, pipelining, deadlines),
+//! [`Cluster`] (many nodes: metadata, leaders, coordinators, retries), and on top of that
+//! [`Producer`], [`Consumer`], [`GroupConsumer`] and [`Admin`].
 //!
 //! Time, sockets and randomness come from `env`. Memory is bounded: the producer by a budget that
 //! its callers wait for, the consumer by what it asks for, a connection by the frames in flight.

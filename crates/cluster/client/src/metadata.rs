@@ -114,7 +114,8 @@ impl Topic {
             .filter(|partition| partition.id == id)
     }
 
-    /// Converts a topic of a Metadata response, with its partitions sorted by index. Fails with the topic's error code.
+    /// Converts a topic of a Metadata response, with its partitions sorted by index. Fails with the
+    /// topic's error code.
     pub(crate) fn from_wire(wire: &MetadataResponseTopic) -> Result<Topic, ErrorCode> {
         ErrorCode::from_wire(wire.error_code).ok()?;
         let mut partitions: Vec<_> = wire.partitions.iter().map(Partition::from_wire).collect();
@@ -129,7 +130,8 @@ impl Topic {
 }
 
 impl Partition {
-    /// Converts a partition of a Metadata response. Kafka's -1 for no leader or an unknown epoch becomes `None`.
+    /// Converts a partition of a Metadata response. Kafka's -1 for no leader or an unknown epoch
+    /// becomes `None`.
     fn from_wire(wire: &MetadataResponsePartition) -> Partition {
         Partition {
             id: wire.partition_index,
@@ -143,7 +145,8 @@ impl Partition {
 }
 
 impl ClusterInfo {
-    /// Extracts the cluster's id, its controller and its brokers, sorted by id, from a Metadata response.
+    /// Extracts the cluster's id, its controller and its brokers, sorted by id, from a Metadata
+    /// response.
     pub(crate) fn from_wire(wire: &MetadataResponse) -> ClusterInfo {
         let mut brokers: Vec<_> = wire
             .brokers

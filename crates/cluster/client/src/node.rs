@@ -1,7 +1,7 @@
 //! Requests that the nodes of a cluster send each other.
 //!
-//! They travel in Kafka's Envelope, as bytes that only Walser understands. Some turn their connection
-//! into a stream of another protocol.
+//! They travel in Kafka's Envelope, as bytes that only Walser understands. Some turn their
+//! connection into a stream of another protocol.
 
 use std::io;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::connection::Connection;
 use crate::connection::io::connect;
 use crate::error::ClientError;
 
-/// The version that every node speaks. Nodes do not offer Envelope to clients, so it is not negotiated.
+/// The version that every node speaks. Nodes do not offer Envelope to clients, so it is not
+/// negotiated.
 const ENVELOPE_VERSION: i16 = 0;
 
 /// Where a follower is in one partition.
@@ -31,7 +32,8 @@ pub struct ReplicaPosition {
     pub partition: i32,
     /// The leader epoch that the follower knows.
     pub leader_epoch: LeaderEpoch,
-    /// Everything before this offset is in the follower's log, on stable storage if the topic is synced.
+    /// Everything before this offset is in the follower's log, on stable storage if the topic is
+    /// synced.
     pub offset: Offset,
     /// The epoch of the follower's last record; [`LeaderEpoch::NONE`] if its log is empty.
     pub last_epoch: LeaderEpoch,
@@ -61,10 +63,11 @@ pub struct ReplicaRecords {
     pub high_watermark: Offset,
     /// The first offset of the leader's log.
     pub log_start: Offset,
-    /// Set if the follower's log ends with records that the leader does not have: the newest epoch that
-    /// both know, and its end in the leader's log. There are no records then.
+    /// Set if the follower's log ends with records that the leader does not have: the newest epoch
+    /// that both know, and its end in the leader's log. There are no records then.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Whole batches. A follower that has to begin at the log start gets one batch with the leader's producer state instead.
+    /// Whole batches. A follower that has to begin at the log start gets one batch with the
+    /// leader's producer state instead.
     pub batches: Bytes,
 }
 
@@ -80,7 +83,8 @@ pub enum ReplicaFetchError {
 }
 
 impl Connection {
-    /// Sends a message of Walser's inter-node protocol, wrapped in a Kafka Envelope request, and returns the response's payload.
+    /// Sends a message of Walser's inter-node protocol, wrapped in a Kafka Envelope request, and
+    /// returns the response's payload.
     #[env::boxed]
     pub async fn send_node_request(
         &self,
@@ -101,7 +105,9 @@ impl Connection {
     }
 }
 
-/// Opens a connection to another node, and sends `message` in a Kafka Envelope request to switch the connection to an inter-node stream protocol. Returns the raw stream once the node has agreed.
+/// Opens a connection to another node, and sends `message` in a Kafka Envelope request to switch
+/// the connection to an inter-node stream protocol. Returns the raw stream once the node has
+/// agreed.
 pub async fn open_node_stream(
     net: &Net,
     address: &str,
@@ -121,7 +127,8 @@ pub async fn open_node_stream(
     Ok(stream)
 }
 
-/// Sends `message` in a Kafka Envelope request, and returns the error code of the response. Reads no byte past the response, because the stream then switches to another protocol.
+/// Sends `message` in a Kafka Envelope request, and returns the error code of the response. Reads
+/// no byte past the response, because the stream then switches to another protocol.
 async fn exchange_envelope(
     stream: &mut Stream,
     client_id: &str,

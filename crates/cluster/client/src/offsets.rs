@@ -18,7 +18,8 @@ use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 impl Cluster {
-    /// Requests from a partition's leader the end offset of an earlier leader epoch (KIP-320). `None` if its log does not know the epoch.
+    /// Requests from a partition's leader the end offset of an earlier leader epoch (KIP-320).
+    /// `None` if its log does not know the epoch.
     #[env::boxed]
     pub async fn end_offset_for_epoch(
         &self,
@@ -26,7 +27,8 @@ impl Cluster {
         partition: i32,
         epoch: LeaderEpoch,
     ) -> Result<Option<Offset>, ClientError> {
-        // An epoch of -1 skips the check of the current leader epoch. The replica id -1 below stands for a consumer.
+        // An epoch of -1 skips the check of the current leader epoch. The replica id -1 below
+        // stands for a consumer.
         let request_partition = OffsetForLeaderPartition {
             partition,
             current_leader_epoch: -1,
@@ -109,7 +111,8 @@ pub struct ListedOffset {
 }
 
 impl OffsetSpec {
-    /// The value of ListOffsets' timestamp field for this lookup. The negative ones are Kafka's special values. `None` if no request is needed.
+    /// The value of ListOffsets' timestamp field for this lookup. The negative ones are Kafka's
+    /// special values. `None` if no request is needed.
     const fn timestamp(self) -> Option<i64> {
         match self {
             OffsetSpec::Latest => Some(-1),
@@ -124,7 +127,8 @@ impl OffsetSpec {
 /// The result of each lookup. `None` where a request is still to be sent.
 type LookupResults = [Option<Result<ListedOffset, ClientError>>];
 
-/// Looks up offsets with ListOffsets. The results are in the order of `lookups`. Repeats the lookups that fail with a retriable error until the request timeout.
+/// Looks up offsets with ListOffsets. The results are in the order of `lookups`. Repeats the
+/// lookups that fail with a retriable error until the request timeout.
 #[env::boxed]
 pub(crate) async fn list_offsets(
     cluster: &Cluster,
@@ -155,7 +159,8 @@ pub(crate) async fn list_offsets(
     }
 }
 
-/// Looks up offsets with ListOffsets, without retries. Returns an offset or an error for each of `lookups`, in order.
+/// Looks up offsets with ListOffsets, without retries. Returns an offset or an error for each of
+/// `lookups`, in order.
 pub(crate) async fn try_list_offsets(
     cluster: &Cluster,
     isolation: Isolation,
@@ -169,7 +174,8 @@ pub(crate) async fn try_list_offsets(
     slots.into_iter().flatten().collect()
 }
 
-/// Creates one result slot for each lookup. Exact offsets need no request, and are filled in at once.
+/// Creates one result slot for each lookup. Exact offsets need no request, and are filled in at
+/// once.
 fn result_slots(
     lookups: &[(TopicPartition, OffsetSpec)],
 ) -> Vec<Option<Result<ListedOffset, ClientError>>> {
@@ -185,7 +191,9 @@ fn result_slots(
     lookups.iter().map(slot).collect()
 }
 
-/// Sends one ListOffsets request to each leader, for the `lookups` whose result slot is still empty, and fills those slots. If a partition is looked up twice, its second slot stays empty until the next call.
+/// Sends one ListOffsets request to each leader, for the `lookups` whose result slot is still
+/// empty, and fills those slots. If a partition is looked up twice, its second slot stays empty
+/// until the next call.
 async fn fill_empty_slots(
     cluster: &Cluster,
     isolation: Isolation,
@@ -235,7 +243,8 @@ async fn fill_empty_slots(
     }
 }
 
-/// Sends one ListOffsets request to `node`. Returns a result for each of `lookups`, in order. The index that comes with each lookup is only for the caller.
+/// Sends one ListOffsets request to `node`. Returns a result for each of `lookups`, in order. The
+/// index that comes with each lookup is only for the caller.
 async fn list_offsets_on_node(
     cluster: &Cluster,
     isolation: Isolation,

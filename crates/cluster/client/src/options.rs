@@ -36,8 +36,8 @@ pub struct ClientOptions {
     /// The longest response that is accepted. We choose Fetch's limits, so only a peer that is not
     /// a broker exceeds this.
     pub frame_len_max: usize,
-    /// How long a topic that is being created may stay unknown. A cluster that creates no topics gives
-    /// the same answer, so this is also how long it takes to learn that.
+    /// How long a topic that is being created may stay unknown. A cluster that creates no topics
+    /// gives the same answer, so this is also how long it takes to learn that.
     pub topic_creation_timeout: Duration,
     /// Age at which cached topic metadata is read again.
     pub metadata_age_max: Duration,

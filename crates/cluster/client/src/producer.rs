@@ -1,14 +1,19 @@
 //! Sends records: batches them by partition, keeps their order, retries, and bounds memory.
 //!
-//! Each partition has an accumulator: an open batch that receives records, full batches that wait, and a task that sends one batch at a time. The next batch fills while one is in flight, so batches grow with the load, and a single record leaves after [`ProducerOptions::linger`]. One batch in flight per partition keeps the order through retries. Partitions do not wait for each other.
+//! Each partition has an accumulator: an open batch that receives records, full batches that wait,
+//! and a task that sends one batch at a time. The next batch fills while one is in flight, so
+//! batches grow with the load, and a single record leaves after [`ProducerOptions::linger`]. One
+//! batch in flight per partition keeps the order through retries. Partitions do not wait for each
+//! other.
 //!
-//! With [`Acks::All`](crate::Acks::All) and idempotence (both are defaults), an acknowledged record is in its
-//! partition exactly once, however often it was sent. A record whose delivery failed with a timeout
-//! may or may not be there.
+//! With [`Acks::All`](crate::Acks::All) and idempotence (both are defaults), an acknowledged record
+//! is in its partition exactly once, however often it was sent. A record whose delivery failed with
+//! a timeout may or may not be there.
 //!
 //! Memory: [`Producer::send`] waits until the buffer has enough free bytes for the record.
 //!
-//! Locks: an accumulator's state is locked for map and buffer operations only, never across an await.
+//! Locks: an accumulator's state is locked for map and buffer operations only, never across an
+//! await.
 
 mod accumulator;
 pub(crate) mod delivery;
@@ -61,7 +66,9 @@ impl Producer {
         }
     }
 
-    /// Chooses the record's partition, waits for buffer memory, and adds the record to that partition's open batch. A caller that does not need the result may drop the [`Delivery`]; [`Producer::flush`] waits for all records.
+    /// Chooses the record's partition, waits for buffer memory, and adds the record to that
+    /// partition's open batch. A caller that does not need the result may drop the [`Delivery`];
+    /// [`Producer::flush`] waits for all records.
     pub async fn send(&self, record: NewRecord) -> Result<Delivery, ClientError> {
         let options = self.sender.options();
         let bytes = record.size_max();
@@ -105,7 +112,8 @@ impl Producer {
         Ok(accumulator.push(&record, now, reservation))
     }
 
-    /// Sends buffered batches without lingering, and waits for the last batch of each partition. Returns the first error among those.
+    /// Sends buffered batches without lingering, and waits for the last batch of each partition.
+    /// Returns the first error among those.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let accumulators: Vec<_> = self
             .workers
@@ -130,7 +138,8 @@ impl Producer {
         self.flush().await
     }
 
-    /// Returns the accumulator that batches a partition's records. Creates it and starts its sending task on first use.
+    /// Returns the accumulator that batches a partition's records. Creates it and starts its
+    /// sending task on first use.
     fn accumulator_for(&self, topic: &Arc<str>, partition: i32) -> Arc<Accumulator> {
         let topic_partition = TopicPartition {
             topic: topic.clone(),

@@ -194,7 +194,8 @@ impl FakeBroker {
         }
     }
 
-    /// Runs the handler of the request's API, and encodes the response. `None` for Produce with acks=0.
+    /// Runs the handler of the request's API, and encodes the response. `None` for Produce with
+    /// acks=0.
     fn dispatch(
         &self,
         header: &RequestHeader,
@@ -331,7 +332,8 @@ impl FakeBroker {
         respond(header, body, |_: api_versions::ApiVersionsRequest| response)
     }
 
-    /// Handles Metadata. An automatically created topic is still reported as unknown in this response.
+    /// Handles Metadata. An automatically created topic is still reported as unknown in this
+    /// response.
     fn metadata(
         &self,
         state: &mut State,
@@ -402,7 +404,8 @@ impl FakePartition {
         let batch = Batch::parse(bytes).unwrap();
         batch.check_crc().unwrap();
         let base = self.end;
-        // The stored batch gets its base offset and a leader epoch. This broker never changes leaders, so that is always 0.
+        // The stored batch gets its base offset and a leader epoch. This broker never changes
+        // leaders, so that is always 0.
         self.log
             .extend_from_slice(&patched_prefix(&batch, base, LeaderEpoch::ZERO));
         self.log
@@ -434,7 +437,8 @@ fn topic_name(state: &State, name: &str, id: Uuid) -> String {
     found.map(|(name, _)| name.clone()).unwrap()
 }
 
-/// Handles Produce with the injected error `code`. If `executes`, checks each batch's sequence number and appends it.
+/// Handles Produce with the injected error `code`. If `executes`, checks each batch's sequence
+/// number and appends it.
 fn handle_produce(
     state: &mut State,
     request: &produce::ProduceRequest,
@@ -496,7 +500,8 @@ fn handle_produce(
     }
 }
 
-/// Handles Fetch with the injected error `code`. As on a real broker, the size limit may cut the last batch short.
+/// Handles Fetch with the injected error `code`. As on a real broker, the size limit may cut the
+/// last batch short.
 fn handle_fetch(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::FetchResponse {
     let mut responses = Vec::new();
     for topic in &request.topics {
@@ -592,7 +597,8 @@ fn handle_list_offsets(
     }
 }
 
-/// Handles JoinGroup with the injected error `code`. Every member becomes the leader of a new generation, alone.
+/// Handles JoinGroup with the injected error `code`. Every member becomes the leader of a new
+/// generation, alone.
 fn handle_join_group(
     state: &mut State,
     request: join_group::JoinGroupRequest,

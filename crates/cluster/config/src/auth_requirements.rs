@@ -32,7 +32,8 @@ impl FrontEnd {
         FrontEnd::Nats,
     ];
 
-    /// The name of the setting that lets this protocol accept weaker authentication than the Kafka listeners, if there is one.
+    /// The name of the setting that lets this protocol accept weaker authentication than the Kafka
+    /// listeners, if there is one.
     #[must_use]
     pub fn exemption_setting(self) -> Option<&'static str> {
         Some(match self {
@@ -46,24 +47,29 @@ impl FrontEnd {
     }
 }
 
-/// The weakest authentication that the Kafka listeners accept. The other front ends must not accept less.
+/// The weakest authentication that the Kafka listeners accept. The other front ends must not accept
+/// less.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthRequirements {
-    /// The name of a listener that requires a client certificate. `None` if any listener lets clients authenticate without one.
+    /// The name of a listener that requires a client certificate. `None` if any listener lets
+    /// clients authenticate without one.
     pub mtls_listener: Option<String>,
     /// The name of a listener on which a client certificate alone authenticates a client.
     pub certificate_login_listener: Option<String>,
-    /// Whether clients need a token instead of a password: no listener accepts a password, or only together with a certificate that
-    /// other listeners do not require.
+    /// Whether clients need a token instead of a password: no listener accepts a password, or only
+    /// together with a certificate that other listeners do not require.
     pub requires_token: bool,
-    /// The name of the listener whose OAuth tokens are accepted. It requires a certificate only if `certificate` is set.
+    /// The name of the listener whose OAuth tokens are accepted. It requires a certificate only if
+    /// `certificate` is set.
     pub oauth_listener: Option<String>,
     /// The front ends that may accept weaker authentication.
     pub exempt: Vec<FrontEnd>,
 }
 
 impl AuthRequirements {
-    /// Derives the authentication that other protocols (front ends) must require, so that none is weaker than Kafka's. It looks at those Kafka listeners with authentication that the most clients can reach.
+    /// Derives the authentication that other protocols (front ends) must require, so that none is
+    /// weaker than Kafka's. It looks at those Kafka listeners with authentication that the most
+    /// clients can reach.
     pub(crate) fn read(
         reader: SettingsReader<'_>,
         listeners: &[ListenerSecurity],
@@ -72,7 +78,8 @@ impl AuthRequirements {
         let inter_broker_name = reader
             .text("inter.broker.listener.name")
             .unwrap_or_default();
-        // Ranks a listener by how many clients reach it. One on loopback or between brokers counts only if there is no other.
+        // Ranks a listener by how many clients reach it. One on loopback or between brokers counts
+        // only if there is no other.
         let exposure = |listener: &ListenerSecurity| {
             let is_local = addresses
                 .iter()
@@ -101,7 +108,8 @@ impl AuthRequirements {
             None
         };
 
-        // A client's credentials must satisfy one listener completely. What different listeners accept is not combined.
+        // A client's credentials must satisfy one listener completely. What different listeners
+        // accept is not combined.
         let usable = || {
             with_sasl().filter(|listener| mtls_listener.is_some() || !needs_certificate(listener))
         };

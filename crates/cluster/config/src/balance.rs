@@ -25,7 +25,8 @@ pub struct BalanceConfig {
 }
 
 impl BalanceConfig {
-    /// Reads the settings for balancing. Kafka's throttled rates, where set, override `balance.bytes.per.second`.
+    /// Reads the settings for balancing. Kafka's throttled rates, where set, override
+    /// `balance.bytes.per.second`.
     pub(crate) fn read(reader: SettingsReader<'_>) -> BalanceConfig {
         let rate = |name: &str| match reader.settings.explicit(name) {
             [] => reader.parsed("balance.bytes.per.second"),
@@ -45,7 +46,8 @@ impl BalanceConfig {
     }
 }
 
-/// A list of throttled replicas: `*` for all, or items of the form `PARTITION:NODE`, such as `0:1`. Other items are ignored.
+/// A list of throttled replicas: `*` for all, or items of the form `PARTITION:NODE`, such as `0:1`.
+/// Other items are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThrottledReplicas {
     has_all: bool,
@@ -53,7 +55,8 @@ pub struct ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
-    /// Parses the value of `leader.replication.throttled.replicas` or its follower counterpart: `*` or a list of `PARTITION:NODE`.
+    /// Parses the value of `leader.replication.throttled.replicas` or its follower counterpart: `*`
+    /// or a list of `PARTITION:NODE`.
     pub(crate) fn parse(list: &str) -> ThrottledReplicas {
         let parse_replica = |item: &str| {
             let (partition, node) = item.split_once(':')?;

@@ -1,4 +1,5 @@
-//! The settings of the balancer, of slow nodes, of throttles between nodes, and of reads from followers.
+//! The settings of the balancer, of slow nodes, of throttles between nodes, and of reads from
+//! followers.
 
 use super::key::ConfigKey;
 use super::key::ValidValues::{Any, OneOf, Range};

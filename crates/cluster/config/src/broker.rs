@@ -54,7 +54,8 @@ pub struct BrokerConfig {
     /// For each of [`listeners`](Self::listeners), where its clients are told to connect. Port 0
     /// stands for the port the listener got.
     pub advertised_listeners: Vec<Listener>,
-    /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
+    /// The listeners that have no host and are therefore bound to loopback, as the settings give
+    /// them.
     pub loopback_only_listeners: Vec<Listener>,
     /// TLS, logins and permissions.
     pub security: SecurityConfig,
@@ -190,7 +191,8 @@ pub struct StateTopic {
 }
 
 impl StateTopic {
-    /// Reads the settings of a coordinator's state topic, whose names begin with `prefix`. `min.isr` counts only if it was set.
+    /// Reads the settings of a coordinator's state topic, whose names begin with `prefix`.
+    /// `min.isr` counts only if it was set.
     fn read(reader: SettingsReader<'_>, prefix: &str) -> StateTopic {
         let int = |name: &str| reader.int(&format!("{prefix}.{name}"));
         let is_set = !reader
@@ -233,7 +235,8 @@ impl BrokerConfig {
             == Some("json")
     }
 
-    /// Builds the typed broker config from `settings`, or returns everything that is wrong with their combination.
+    /// Builds the typed broker config from `settings`, or returns everything that is wrong with
+    /// their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
         let reader = SettingsReader {
             settings: &settings,
@@ -373,8 +376,8 @@ impl BrokerConfig {
         }
     }
 
-    /// Applies the settings that were changed at run time, for every broker and for this one. Both maps hold
-    /// all such settings, not only new ones. Keys that need a restart are ignored.
+    /// Applies the settings that were changed at run time, for every broker and for this one. Both
+    /// maps hold all such settings, not only new ones. Keys that need a restart are ignored.
     pub fn with_dynamic(
         &self,
         every_broker: &BTreeMap<String, String>,
@@ -383,7 +386,9 @@ impl BrokerConfig {
         BrokerConfig::from_settings(self.dynamic_settings(every_broker, this_broker)?)
     }
 
-    /// Returns this broker's settings with Kafka's dynamic configs applied: the cluster-wide defaults `every_broker`, then `this_broker`. Skips keys that need a restart. Does not check the values against each other.
+    /// Returns this broker's settings with Kafka's dynamic configs applied: the cluster-wide
+    /// defaults `every_broker`, then `this_broker`. Skips keys that need a restart. Does not check
+    /// the values against each other.
     pub(crate) fn dynamic_settings(
         &self,
         every_broker: &BTreeMap<String, String>,
@@ -412,7 +417,8 @@ impl BrokerConfig {
         }
     }
 
-    /// Sets the node id that the data directory or the cluster has for this broker. `source_name` says which of them, for messages.
+    /// Sets the node id that the data directory or the cluster has for this broker. `source_name`
+    /// says which of them, for messages.
     #[must_use]
     pub fn with_node_id(self, node_id: i32, source_name: &str) -> BrokerConfig {
         let mut settings = self.settings.clone();
@@ -423,7 +429,8 @@ impl BrokerConfig {
             .and_then(|()| BrokerConfig::from_settings(settings))
         {
             Ok(config) => config,
-            // An id that is out of range is rejected later, where it is compared with that of the data directory.
+            // An id that is out of range is rejected later, where it is compared with that of the
+            // data directory.
             Err(_) => BrokerConfig { node_id, ..self },
         }
     }
@@ -434,7 +441,8 @@ impl BrokerConfig {
         &self.settings
     }
 
-    /// Returns an error for each pair of settings that contradict each other, and for log directories that overlap.
+    /// Returns an error for each pair of settings that contradict each other, and for log
+    /// directories that overlap.
     fn find_conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         let mut add_conflict = |key: &str, problem: String, fix: String| {
@@ -450,7 +458,8 @@ impl BrokerConfig {
             });
         };
 
-        // A memory limit must not make valid settings invalid. A request above its lowered budget is read while no other is.
+        // A memory limit must not make valid settings invalid. A request above its lowered budget
+        // is read while no other is.
         let is_lowered = settings
             .lowered_defaults()
             .any(|(key, _)| key == "queued.max.request.bytes");

@@ -1,4 +1,5 @@
-//! Settings as `DescribeConfigs` reports them: the value, its source, and the weaker values behind it.
+//! Settings as `DescribeConfigs` reports them: the value, its source, and the weaker values behind
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,8 @@ pub struct DescribedConfig {
 }
 
 impl DescribedConfig {
-    /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the release.
+    /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the
+    /// release.
     pub fn walser_version() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
@@ -53,7 +55,8 @@ impl DescribedConfig {
         }
     }
 
-    /// A read-only pseudo-setting with the time at which the first of this broker's certificates expires.
+    /// A read-only pseudo-setting with the time at which the first of this broker's certificates
+    /// expires.
     #[must_use]
     pub fn certificate_expiry(expires_ms: i64) -> DescribedConfig {
         DescribedConfig {
@@ -104,7 +107,8 @@ pub fn keys_not_written_back(scope: Scope) -> Vec<String> {
 }
 
 impl BrokerConfig {
-    /// Describes every setting of a topic with `overrides`, for DescribeConfigs. Ignores unknown keys and invalid values in the map; they cannot have been set.
+    /// Describes every setting of a topic with `overrides`, for DescribeConfigs. Ignores unknown
+    /// keys and invalid values in the map; they cannot have been set.
     #[must_use]
     pub fn describe_topic(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         let location = ErrorLocation::from_source(Source::DynamicTopic);
@@ -127,7 +131,8 @@ impl BrokerConfig {
             .collect()
     }
 
-    /// Describes every setting of this broker, for DescribeConfigs. A setting's synonyms are its values from all sources, and the first is in force.
+    /// Describes every setting of this broker, for DescribeConfigs. A setting's synonyms are its
+    /// values from all sources, and the first is in force.
     #[must_use]
     pub fn describe_broker(&self) -> Vec<DescribedConfig> {
         BROKER_KEYS
@@ -150,8 +155,8 @@ impl BrokerConfig {
             .collect()
     }
 
-    /// Describes the settings that were changed at run time for all brokers. Kafka reports them for the
-    /// broker with an empty name.
+    /// Describes the settings that were changed at run time for all brokers. Kafka reports them for
+    /// the broker with an empty name.
     #[must_use]
     pub fn describe_cluster_defaults(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         overrides
@@ -179,8 +184,8 @@ impl BrokerConfig {
             .collect()
     }
 
-    /// Describes one setting of a topic or group. `override_value` is the value that the topic or group has set, if any. Otherwise it
-    /// inherits the broker's default.
+    /// Describes one setting of a topic or group. `override_value` is the value that the topic or
+    /// group has set, if any. Otherwise it inherits the broker's default.
     fn describe_key(
         &self,
         key: &'static ConfigKey,
@@ -214,7 +219,8 @@ impl BrokerConfig {
             source: Source::Default,
         }));
 
-        // Values that were set come before defaults. The sort is stable and keeps the order of the keys.
+        // Values that were set come before defaults. The sort is stable and keeps the order of the
+        // keys.
         synonyms.sort_by_key(|synonym| synonym.source == Source::Default);
         DescribedConfig {
             name: key.name,
@@ -229,7 +235,8 @@ impl BrokerConfig {
         }
     }
 
-    /// All values of a broker setting with their sources, from the highest precedence to the default. Secret values are hidden.
+    /// All values of a broker setting with their sources, from the highest precedence to the
+    /// default. Secret values are hidden.
     fn synonyms_of(&self, key: &'static ConfigKey) -> Vec<DescribedSynonym> {
         let unless_secret = |value: &str| (!key.is_sensitive()).then(|| value.to_owned());
         let mut synonyms: Vec<DescribedSynonym> = self

@@ -1,12 +1,12 @@
 //! Settings in environment variables: Walser's own names, and those of Kafka's container images.
 //!
-//! `WALSER_LOG_RETENTION_MS` is `log.retention.ms`. So are `KAFKA_LOG_RETENTION_MS`, the form of the
-//! images apache/kafka and confluentinc/cp-kafka, and `KAFKA_CFG_LOG_RETENTION_MS`, that of
+//! `WALSER_LOG_RETENTION_MS` is `log.retention.ms`. So are `KAFKA_LOG_RETENTION_MS`, the form of
+//! the images apache/kafka and confluentinc/cp-kafka, and `KAFKA_CFG_LOG_RETENTION_MS`, that of
 //! bitnami/kafka. Of several, Walser's own name wins, then Bitnami's.
 //!
-//! Not everything that begins this way is a setting: Kubernetes describes each service to its pods in
-//! variables that begin with the service's name, and Kafka's scripts and images have variables of
-//! their own.
+//! Not everything that begins this way is a setting: Kubernetes describes each service to its pods
+//! in variables that begin with the service's name, and Kafka's scripts and images have variables
+//! of their own.
 
 /// Environment variables that start like a setting and are something else.
 pub const RESERVED_VARIABLES: &[&str] = &[
@@ -59,7 +59,8 @@ pub(crate) enum NamingConvention {
     Walser,
 }
 
-/// Translates an environment variable into its naming convention and the name of its setting. `None` if the variable is not a setting.
+/// Translates an environment variable into its naming convention and the name of its setting.
+/// `None` if the variable is not a setting.
 pub(crate) fn setting_of_variable(
     variable: &str,
     value: &str,
@@ -88,8 +89,8 @@ pub(crate) fn setting_of_variable(
     Some((convention, to_setting_name(name)))
 }
 
-/// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container images, `_` becomes a dot, `__` an
-/// underscore and `___` a dash.
+/// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container
+/// images, `_` becomes a dot, `__` an underscore and `___` a dash.
 fn to_setting_name(name: &str) -> String {
     name.to_lowercase()
         .replace("___", "-")
@@ -98,8 +99,9 @@ fn to_setting_name(name: &str) -> String {
         .replace('\0', "_")
 }
 
-/// Whether this is a variable that Kubernetes sets for a service. `name` is the variable's name without its prefix. The check looks at
-/// the end of the name, because a service `walser-console` gets `WALSER_CONSOLE_SERVICE_HOST`.
+/// Whether this is a variable that Kubernetes sets for a service. `name` is the variable's name
+/// without its prefix. The check looks at the end of the name, because a service `walser-console`
+/// gets `WALSER_CONSOLE_SERVICE_HOST`.
 fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     let ends_with_words = |ending: &str| {
         name.strip_suffix(ending)

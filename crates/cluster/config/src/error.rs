@@ -5,13 +5,14 @@ use std::fmt;
 use super::key::Scope;
 use super::source::Source;
 
-/// The file, variable or flag that gave an invalid setting, as the prefix of an error message. Empty for values that came over the
-/// network.
+/// The file, variable or flag that gave an invalid setting, as the prefix of an error message.
+/// Empty for values that came over the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorLocation(Option<Source>);
 
 impl ErrorLocation {
-    /// The location to name in an error about a value from `source`. Defaults and dynamic configs have none.
+    /// The location to name in an error about a value from `source`. Defaults and dynamic configs
+    /// have none.
     pub(crate) fn from_source(source: Source) -> ErrorLocation {
         match source {
             Source::File(..) | Source::Environment(_) | Source::Flag(_) => {
@@ -102,7 +103,8 @@ pub enum ConfigError {
     },
 }
 
-/// The advice that ends the message about an unknown setting: its right scope, a similar name, or how to list all settings.
+/// The advice that ends the message about an unknown setting: its right scope, a similar name, or
+/// how to list all settings.
 fn advice(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
     match (nearest, other_scope) {
         (_, Some(Scope::Topic)) => {

@@ -44,7 +44,8 @@ pub(crate) struct Entry {
     pub(crate) line: usize,
 }
 
-/// The entries of a properties file, such as that of a Kafka client. `path` is the name for error messages.
+/// The entries of a properties file, such as that of a Kafka client. `path` is the name for error
+/// messages.
 pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, String>, ConfigError> {
     let entries = parse(&Arc::from(path), Format::Properties, bytes)?;
     Ok(entries
@@ -53,7 +54,8 @@ pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, Stri
         .collect())
 }
 
-/// The entries of a file of librdkafka, in which a backslash is an ordinary character. `path` is the name for error messages.
+/// The entries of a file of librdkafka, in which a backslash is an ordinary character. `path` is
+/// the name for error messages.
 pub fn read_plain_properties(
     path: &str,
     bytes: &[u8],
@@ -68,7 +70,8 @@ pub fn read_plain_properties(
         .collect())
 }
 
-/// Decodes a configuration file, and returns its entries in the order of their lines. `path` is the name for error messages.
+/// Decodes a configuration file, and returns its entries in the order of their lines. `path` is the
+/// name for error messages.
 pub(crate) fn parse(
     path: &Arc<str>,
     format: Format,
@@ -94,7 +97,8 @@ fn decode_text(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static 
                 "the file begins as UTF-16 and is damaged; save it as UTF-8",
             ));
         }
-        // A file that also has valid multi-byte UTF-8 is no Latin-1. It is damaged, or joined from two.
+        // A file that also has valid multi-byte UTF-8 is no Latin-1. It is damaged, or joined from
+        // two.
         None if format == Format::Properties
             && rest.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) =>
         {
@@ -176,7 +180,8 @@ fn is_continued(line: &str) -> bool {
     line.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
 }
 
-/// Splits a line of Java properties into key and value at the first unescaped `=`, `:` or blank. Both stay escaped.
+/// Splits a line of Java properties into key and value at the first unescaped `=`, `:` or blank.
+/// Both stay escaped.
 fn split_key_value(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {
@@ -195,9 +200,11 @@ fn split_key_value(line: &str) -> (&str, &str) {
     )
 }
 
-/// Resolves the backslash escapes of Java properties. `None` if a `\u` is not followed by four hexadecimal digits.
+/// Resolves the backslash escapes of Java properties. `None` if a `\u` is not followed by four
+/// hexadecimal digits.
 fn unescape(text: &str) -> Option<String> {
-    // As in Java, `\u` gives a unit of UTF-16: a character beyond the first 65,536 is written as two.
+    // As in Java, `\u` gives a unit of UTF-16: a character beyond the first 65,536 is written as
+    // two.
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
     let mut chars = text.chars();
     let push = |units: &mut Vec<u16>, c: char| {

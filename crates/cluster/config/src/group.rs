@@ -1,6 +1,7 @@
 //! Typed group settings: the group's own values over the broker's defaults.
 //!
-//! A value outside the broker's bounds is rejected when it is set. If the bounds change later, the nearest value within them is in force.
+//! A value outside the broker's bounds is rejected when it is set. If the bounds change later, the
+//! nearest value within them is in force.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -111,8 +112,8 @@ impl MigrationPolicy {
     }
 }
 
-/// Reads `group.consumer.assignors` as short names. Files written for Kafka may have class names. Adds an error if an item is unknown,
-/// or if there is none.
+/// Reads `group.consumer.assignors` as short names. Files written for Kafka may have class names.
+/// Adds an error if an item is unknown, or if there is none.
 pub(crate) fn read_assignors(
     reader: SettingsReader<'_>,
     errors: &mut Vec<ConfigError>,
@@ -170,7 +171,8 @@ impl QueueSettings {
 }
 
 impl GroupSettings {
-    /// Builds a group's typed settings from its dynamic `overrides` and the broker's defaults. An override that is not understood counts as not set: another release may have stored it.
+    /// Builds a group's typed settings from its dynamic `overrides` and the broker's defaults. An
+    /// override that is not understood counts as not set: another release may have stored it.
     pub(crate) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
         let values = GroupValues {
             settings,
@@ -190,7 +192,8 @@ impl GroupSettings {
             share: member_settings("share"),
             streams: member_settings("streams"),
             queue: QueueSettings::resolve(&values),
-            // RocketMQ's consumers, which lease single records, have other defaults than share groups.
+            // RocketMQ's consumers, which lease single records, have other defaults than share
+            // groups.
             leases: QueueSettings::resolve(&GroupValues {
                 defaults: LEASE_DEFAULTS,
                 ..values
@@ -205,7 +208,8 @@ impl GroupSettings {
         }
     }
 
-    /// Checks a change of a group's dynamic configs: each new value against the broker's bounds, and the heartbeat intervals against the session timeouts.
+    /// Checks a change of a group's dynamic configs: each new value against the broker's bounds,
+    /// and the heartbeat intervals against the session timeouts.
     pub fn validate_change(
         settings: &Settings,
         before: &Overrides,
@@ -226,7 +230,8 @@ impl GroupSettings {
         GroupSettings::resolve(settings, after).check_heartbeats("")
     }
 
-    /// Fails if a heartbeat interval is not below its session timeout. `prefix` goes before the names of the settings in the error.
+    /// Fails if a heartbeat interval is not below its session timeout. `prefix` goes before the
+    /// names of the settings in the error.
     pub(crate) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
         for (kind, members) in [
             ("consumer", self.consumer),
@@ -259,8 +264,8 @@ struct GroupValues<'a> {
 }
 
 impl GroupValues<'_> {
-    /// Parses the effective value of a group setting: the group's override, or else the entry in `defaults`, or else the broker's
-    /// default.
+    /// Parses the effective value of a group setting: the group's override, or else the entry in
+    /// `defaults`, or else the broker's default.
     fn get<T: FromStr>(&self, name: &str) -> T {
         let value = lookup(Scope::Group, name).and_then(|key| {
             let value = override_value(self.settings, key, self.overrides)
@@ -275,7 +280,8 @@ impl GroupValues<'_> {
     }
 }
 
-/// The value that a group has set for `key`, clamped to the broker's bounds. `None` if it has set none, or an invalid one.
+/// The value that a group has set for `key`, clamped to the broker's bounds. `None` if it has set
+/// none, or an invalid one.
 pub(crate) fn override_value(
     settings: &Settings,
     key: &'static ConfigKey,
@@ -290,11 +296,13 @@ pub(crate) fn override_value(
     Some(violated_bound(settings, key.name, &value).map_or(value, |(_, limit)| limit.to_string()))
 }
 
-/// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the value of the violated bound.
+/// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the
+/// value of the violated bound.
 fn violated_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
     let value = value.parse::<i64>().ok()?;
     let (kind, rest) = name.split_once('.')?;
-    // `KIND.NAME` is bounded by `group.KIND.min.NAME` and `group.KIND.max.NAME`, without a leading `num.`.
+    // `KIND.NAME` is bounded by `group.KIND.min.NAME` and `group.KIND.max.NAME`, without a leading
+    // `num.`.
     let bound = |side: &str| {
         let key = lookup(
             Scope::Broker,

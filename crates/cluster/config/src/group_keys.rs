@@ -1,7 +1,8 @@
 //! The table of group settings, and the broker settings for groups, each sorted by name.
 //!
-//! The default of the group setting `KIND.NAME` is the broker setting `group.KIND.NAME`. The broker settings
-//! `group.KIND.min.NAME` and `group.KIND.max.NAME`, where they exist, bound what a group may set.
+//! The default of the group setting `KIND.NAME` is the broker setting `group.KIND.NAME`. The broker
+//! settings `group.KIND.min.NAME` and `group.KIND.max.NAME`, where they exist, bound what a group
+//! may set.
 
 use super::key::ValidValues::{Any, AnyCaseOf, OffsetReset, OneOf, Range, TopicOrEmpty};
 use super::key::ValueType::{Boolean, Int, List, Long, String as Text};

@@ -52,7 +52,8 @@ impl GroupSettingsTable {
         };
     }
 
-    /// Resolves the defaults and the settings of all groups again, after the broker's settings have changed.
+    /// Resolves the defaults and the settings of all groups again, after the broker's settings have
+    /// changed.
     pub fn update_all(&self, config: &BrokerConfig, image: &Image) {
         self.defaults.store(config.group_defaults.clone());
         image

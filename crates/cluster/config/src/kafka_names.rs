@@ -1,11 +1,13 @@
 //! Kafka settings that are no settings of Walser, so that a file written for Kafka starts a broker.
 //!
 //! Three kinds: names that change nothing here ([`WITHOUT_EFFECT`]); names that promise something
-//! Walser does not do, which are accepted only with a value that asks for nothing ([`RESTRICTED_SETTINGS`]); and
-//! topic settings of other Kafka releases, which mirrored topics bring along
-//! ([`TOPIC_NAMES_OF_OTHER_RELEASES`]). A name moves into a table of keys when it takes effect.
+//! Walser does not do, which are accepted only with a value that asks for nothing
+//! ([`RESTRICTED_SETTINGS`]); and topic settings of other Kafka releases, which mirrored topics
+//! bring along ([`TOPIC_NAMES_OF_OTHER_RELEASES`]). A name moves into a table of keys when it takes
+//! effect.
 
-/// Prefixes of settings that change nothing here: those of ZooKeeper and of Confluent's own plug-ins.
+/// Prefixes of settings that change nothing here: those of ZooKeeper and of Confluent's own
+/// plug-ins.
 const PREFIXES_WITHOUT_EFFECT: &[&str] = &["confluent.", "zookeeper."];
 
 /// Words in the names of Confluent's settings that check or hide something.
@@ -30,13 +32,16 @@ pub(crate) enum Compatibility {
     Unsupported(&'static str, &'static str),
 }
 
-/// Classifies a broker setting of Kafka that Walser does not have, by its name and value: harmless, satisfied anyway, or a request for something unsupported. `None` if Kafka has no such setting either.
+/// Classifies a broker setting of Kafka that Walser does not have, by its name and value: harmless,
+/// satisfied anyway, or a request for something unsupported. `None` if Kafka has no such setting
+/// either.
 pub(crate) fn classify_setting(name: &str, value: &str) -> Option<Compatibility> {
     let key = ListenerKey::parse(name).map_or(name, |listener_key| listener_key.key);
     if let Ok(index) = RESTRICTED_SETTINGS.binary_search_by(|setting| setting.name.cmp(key)) {
         let setting = RESTRICTED_SETTINGS.get(index)?;
         return Some(match (setting.is_supported)(value.trim()) {
-            // Walser picks the replication factor of internal topics itself, so a lower one is ignored.
+            // Walser picks the replication factor of internal topics itself, so a lower one is
+            // ignored.
             true if setting.asks_for == MORE_THAN_THREE_REPLICAS => Compatibility::WithoutEffect,
             true => Compatibility::Satisfied,
             false => Compatibility::Unsupported(setting.asks_for, setting.advice),
@@ -60,8 +65,9 @@ pub(crate) fn classify_setting(name: &str, value: &str) -> Option<Compatibility>
     is_known.then_some(Compatibility::WithoutEffect)
 }
 
-/// The parts of a setting's name that applies to one listener. For example, `listener.name.internal.plain.sasl.jaas.config` is the key
-/// `sasl.jaas.config` for the listener `internal` and the SASL mechanism `plain`.
+/// The parts of a setting's name that applies to one listener. For example,
+/// `listener.name.internal.plain.sasl.jaas.config` is the key `sasl.jaas.config` for the listener
+/// `internal` and the SASL mechanism `plain`.
 pub(crate) struct ListenerKey<'a> {
     pub(crate) listener: &'a str,
     pub(crate) mechanism: Option<&'a str>,
@@ -69,7 +75,8 @@ pub(crate) struct ListenerKey<'a> {
 }
 
 impl ListenerKey<'_> {
-    /// Parses `listener.name.LISTENER.[MECHANISM.]KEY`. Only SASL keys and the re-authentication limit can have a mechanism.
+    /// Parses `listener.name.LISTENER.[MECHANISM.]KEY`. Only SASL keys and the re-authentication
+    /// limit can have a mechanism.
     pub(crate) fn parse(name: &str) -> Option<ListenerKey<'_>> {
         let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
         let mechanism_and_key = rest
@@ -140,8 +147,8 @@ fn is_up_to_three(value: &str) -> bool {
     !is_at_least(value, 4)
 }
 
-/// Whether the value is empty or names a Java class that comes with Kafka. Walser behaves like those classes. A custom class would
-/// decide differently, and nobody would notice.
+/// Whether the value is empty or names a Java class that comes with Kafka. Walser behaves like
+/// those classes. A custom class would decide differently, and nobody would notice.
 pub(crate) fn is_builtin_class(value: &str) -> bool {
     value.is_empty()
         || value.starts_with("org.apache.kafka.")
@@ -238,7 +245,8 @@ pub(crate) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
     "message.timestamp.difference.max.ms",
 ];
 
-/// Settings of Kafka that change nothing here, sorted. A setting that protects anything belongs in [`RESTRICTED_SETTINGS`].
+/// Settings of Kafka that change nothing here, sorted. A setting that protects anything belongs in
+/// [`RESTRICTED_SETTINGS`].
 #[rustfmt::skip]
 pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "add.partitions.to.txn.retry.backoff.max.ms",

@@ -154,7 +154,8 @@ pub struct Synonym {
 }
 
 impl Synonym {
-    /// Converts a value of the broker setting to the unit of the topic setting. Negative numbers mean "no limit", and stay as they are.
+    /// Converts a value of the broker setting to the unit of the topic setting. Negative numbers
+    /// mean "no limit", and stay as they are.
     #[must_use]
     pub fn convert_unit(&self, value: &str) -> String {
         match value.parse::<i64>() {
@@ -221,7 +222,8 @@ impl ConfigKey {
         }
     }
 
-    /// Defines a topic setting, which can change at run time. Its default comes from `synonyms`, the broker settings that it inherits.
+    /// Defines a topic setting, which can change at run time. Its default comes from `synonyms`,
+    /// the broker settings that it inherits.
     pub(crate) const fn topic(
         name: &'static str,
         value_type: ValueType,
@@ -245,7 +247,8 @@ impl ConfigKey {
         }
     }
 
-    /// Defines a group setting, which can change at run time. Its default comes from `synonyms`, the broker settings that it inherits.
+    /// Defines a group setting, which can change at run time. Its default comes from `synonyms`,
+    /// the broker settings that it inherits.
     pub(crate) const fn group(
         name: &'static str,
         value_type: ValueType,
@@ -283,7 +286,8 @@ impl ConfigKey {
         self
     }
 
-    /// Defines a topic setting of Kafka that Walser stores and reports, but that has no effect. It has Kafka's default.
+    /// Defines a topic setting of Kafka that Walser stores and reports, but that has no effect. It
+    /// has Kafka's default.
     pub(crate) const fn without_effect(
         name: &'static str,
         value_type: ValueType,
@@ -362,7 +366,8 @@ impl ConfigKey {
         }
     }
 
-    /// Whether `max` is the largest value of the key's type, so that the range has no upper limit worth naming.
+    /// Whether `max` is the largest value of the key's type, so that the range has no upper limit
+    /// worth naming.
     fn is_unbounded(&self, max: i64) -> bool {
         match self.value_type {
             ValueType::Int => max == i64::from(i32::MAX),

@@ -1,16 +1,18 @@
 //! The configuration registry: every setting, defined once.
 //!
-//! It owns the tables of keys ([`BROKER_KEYS`], [`TOPIC_KEYS`], [`GROUP_KEYS`]), the checks of values, the
-//! source of each value, and the typed views ([`BrokerConfig`], [`TopicConfig`], [`GroupSettings`]).
-//! Parsing, `DescribeConfigs`, `walser config explain` and the reference page all read the same rows.
+//! It owns the tables of keys ([`BROKER_KEYS`], [`TOPIC_KEYS`], [`GROUP_KEYS`]), the checks of
+//! values, the source of each value, and the typed views ([`BrokerConfig`], [`TopicConfig`],
+//! [`GroupSettings`]). Parsing, `DescribeConfigs`, `walser config explain` and the reference page
+//! all read the same rows.
 //!
-//! Invariants: a key is in a table only if setting it changes what the broker does, or if it is a topic
-//! setting of Kafka, which topics keep; a value inside [`Settings`] has passed its key's check; of several
-//! sources the strongest wins (default < file < environment < flag < changed at run time for all < for
-//! this node). Other settings of Kafka are accepted where that is harmless ([`kafka_names`]).
+//! Invariants: a key is in a table only if setting it changes what the broker does, or if it is a
+//! topic setting of Kafka, which topics keep; a value inside [`Settings`] has passed its key's
+//! check; of several sources the strongest wins (default < file < environment < flag < changed at
+//! run time for all < for this node). Other settings of Kafka are accepted where that is harmless
+//! ([`kafka_names`]).
 //!
-//! Not here: reading files or the environment (callers pass the text), and storing what was changed at
-//! run time (that is metadata).
+//! Not here: reading files or the environment (callers pass the text), and storing what was changed
+//! at run time (that is metadata).
 
 mod auth_requirements;
 mod balance;
@@ -92,7 +94,8 @@ pub use topic_keys::{AMQP_ONLY, TOPIC_KEYS};
 
 use error::ErrorLocation;
 
-/// Finds the definitions of the setting `name`, one for each scope (broker, topic, group) that has it. If none has, returns the more helpful of the broker's and the topic's errors.
+/// Finds the definitions of the setting `name`, one for each scope (broker, topic, group) that has
+/// it. If none has, returns the more helpful of the broker's and the topic's errors.
 pub fn find_in_all_scopes(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
     let keys: Vec<_> = Scope::ALL
         .into_iter()
@@ -130,8 +133,9 @@ pub fn validate_group_override(name: &str, value: &str) -> Result<String, Config
     )
 }
 
-/// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
-/// settings along. They are accepted and not stored. Returns false if the value sets a limit that would be lost.
+/// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser
+/// follows. Mirrored topics bring such settings along. They are accepted and not stored. Returns
+/// false if the value sets a limit that would be lost.
 #[must_use]
 pub fn is_from_other_kafka_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {
@@ -142,14 +146,15 @@ pub fn is_from_other_kafka_release(name: &str, value: Option<&str>) -> bool {
         .is_ok()
 }
 
-/// Whether a topic setting with this value asks for something that Walser does not do. Its value is in
-/// its normal form.
+/// Whether a topic setting with this value asks for something that Walser does not do. Its value is
+/// in its normal form.
 #[must_use]
 pub fn is_without_effect(name: &str, value: &str) -> bool {
     lookup(Scope::Topic, name).is_some_and(|key| !key.has_effect && key.default != Some(value))
 }
 
-/// Checks a value for a dynamic broker config and returns it in its normal form. Rejects keys that take effect only at the next start, also with a `listener.name.` prefix.
+/// Checks a value for a dynamic broker config and returns it in its normal form. Rejects keys that
+/// take effect only at the next start, also with a `listener.name.` prefix.
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let location = ErrorLocation::from_source(Source::DynamicBroker);
     let listener_setting = kafka_names::ListenerKey::parse(name)

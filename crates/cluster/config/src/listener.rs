@@ -1,11 +1,11 @@
 //! Where a broker listens and where clients are told to connect: `NAME://HOST:PORT`.
 //!
-//! A listener's name stands for its protocol, as `listener.security.protocol.map` says. Listeners for
-//! Kafka's controllers are left out: a broker is its own controller, and needs no port for it.
+//! A listener's name stands for its protocol, as `listener.security.protocol.map` says. Listeners
+//! for Kafka's controllers are left out: a broker is its own controller, and needs no port for it.
 //!
 //! An empty host means every address of the machine. A listener that lacks TLS or a login needs
-//! `allow.insecure.listeners` for that. Otherwise its empty host means the loopback address, so that a stock
-//! `server.properties` starts, and any other address than loopback is refused.
+//! `allow.insecure.listeners` for that. Otherwise its empty host means the loopback address, so
+//! that a stock `server.properties` starts, and any other address than loopback is refused.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -70,7 +70,8 @@ impl Listener {
             .any(|name| self.host.eq_ignore_ascii_case(name))
     }
 
-    /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect to such an address.
+    /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect
+    /// to such an address.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
         self.host.is_empty()
@@ -80,7 +81,8 @@ impl Listener {
                 .is_ok_and(|address| address.is_unspecified())
     }
 
-    /// Formats the address as `HOST:PORT` for a resolver. An empty host becomes `[::]`, which accepts IPv4 as well.
+    /// Formats the address as `HOST:PORT` for a resolver. An empty host becomes `[::]`, which
+    /// accepts IPv4 as well.
     #[must_use]
     pub fn host_and_port(&self) -> String {
         match self.host.as_str() {
@@ -101,7 +103,8 @@ impl fmt::Display for Listener {
     }
 }
 
-/// Parses listeners that are separated by commas. `None` if the list is empty, an item is invalid, or a name occurs twice.
+/// Parses listeners that are separated by commas. `None` if the list is empty, an item is invalid,
+/// or a name occurs twice.
 pub(crate) fn parse_list(text: &str) -> Option<Vec<Listener>> {
     let listeners: Vec<Listener> = list::items(text)
         .map(Listener::parse)

@@ -79,8 +79,8 @@ impl ListenerSecurity {
         self.protocol.has_tls() && self.tls.keystore.is_none()
     }
 
-    /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.` overrides. Adds what is invalid or unsafe to
-    /// `errors`.
+    /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.`
+    /// overrides. Adds what is invalid or unsafe to `errors`.
     pub(crate) fn read(
         broker_settings: &Settings,
         listener: &Listener,
@@ -151,7 +151,8 @@ impl ListenerSecurity {
             reauth_ms_max: Some(reader.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
         };
 
-        // The default super user is `admin`, a name that an external issuer or CA could give to anybody.
+        // The default super user is `admin`, a name that an external issuer or CA could give to
+        // anybody.
         let maps_foreign_names = protocol.has_tls()
             && security.tls.truststore.is_some()
             && security.mapping_rules.is_some();
@@ -179,7 +180,8 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 impl OauthSettings {
-    /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go unchecked without an explicit opt-out.
+    /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go
+    /// unchecked without an explicit opt-out.
     fn read(reader: SettingsReader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
         let audiences = reader
             .text("sasl.oauthbearer.expected.audience")
@@ -210,8 +212,8 @@ impl OauthSettings {
     }
 }
 
-/// The SASL mechanisms of a listener: those in `sasl.enabled.mechanisms`, or else all that can work there. Adds an error for each named
-/// mechanism that is unknown, unsafe or not configured.
+/// The SASL mechanisms of a listener: those in `sasl.enabled.mechanisms`, or else all that can work
+/// there. Adds an error for each named mechanism that is unknown, unsafe or not configured.
 fn read_mechanisms(
     settings: &Settings,
     protocol: SecurityProtocol,

@@ -14,7 +14,8 @@ use crate::reader::SettingsReader;
 use crate::settings::Settings;
 use crate::source::Source;
 
-/// Changes the port of the only listener for clients, and of its advertised address where that has the same port. `source` is where the new port comes from, such as a flag.
+/// Changes the port of the only listener for clients, and of its advertised address where that has
+/// the same port. `source` is where the new port comes from, such as a flag.
 pub(crate) fn set_port(
     settings: &mut Settings,
     port: u16,
@@ -71,8 +72,9 @@ fn is_for_controllers(names: &str, listener: &Listener) -> bool {
     list::items(names).any(|name| name.eq_ignore_ascii_case(&listener.name))
 }
 
-/// The name of the listener that other brokers connect to: `inter.broker.listener.name`, or else the listener named like
-/// `security.inter.broker.protocol`, or else the first. Adds an error if the setting names no listener.
+/// The name of the listener that other brokers connect to: `inter.broker.listener.name`, or else
+/// the listener named like `security.inter.broker.protocol`, or else the first. Adds an error if
+/// the setting names no listener.
 pub(crate) fn inter_broker_listener_name(
     settings: &Settings,
     listeners: &[Listener],
@@ -113,9 +115,11 @@ pub(crate) fn inter_broker_listener_name(
 
 const INTER_BROKER_LISTENER: &str = "inter.broker.listener.name";
 
-/// Returns the addresses of the other nodes through which this broker joins its cluster, and whether the list also names this broker, which may then found the cluster.
+/// Returns the addresses of the other nodes through which this broker joins its cluster, and
+/// whether the list also names this broker, which may then found the cluster.
 ///
-/// The list comes from `cluster.join`, the join token or `controller.quorum.bootstrap.servers`, in that order.
+/// The list comes from `cluster.join`, the join token or `controller.quorum.bootstrap.servers`, in
+/// that order.
 pub(crate) fn members_to_join(
     settings: &Settings,
     errors: &mut Vec<ConfigError>,
@@ -176,7 +180,8 @@ pub(crate) fn members_to_join(
         }
     }
 
-    // Kafka's file for a single broker lists that broker alone. That does not make it a founder among several members.
+    // Kafka's file for a single broker lists that broker alone. That does not make it a founder
+    // among several members.
     let is_listed = is_listed && (join_setting.is_some() || !members.is_empty());
     (members, is_listed)
 }
@@ -188,14 +193,16 @@ pub(crate) struct Listeners {
     pub(crate) listeners: Vec<Listener>,
     /// Where clients of each are told to connect, in the same order.
     pub(crate) advertised: Vec<Listener>,
-    /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
+    /// The listeners that have no host and are therefore bound to loopback, as the settings give
+    /// them.
     pub(crate) loopback_only: Vec<Listener>,
     /// How each of `listeners` is protected.
     pub(crate) security: Vec<ListenerSecurity>,
 }
 
-/// Builds the listeners for clients, with their advertised addresses and their security. Also returns everything that is wrong with
-/// them, such as a public listener without TLS or authentication.
+/// Builds the listeners for clients, with their advertised addresses and their security. Also
+/// returns everything that is wrong with them, such as a public listener without TLS or
+/// authentication.
 pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let reader = SettingsReader { settings };
     let mut errors = Vec::new();
@@ -259,7 +266,8 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
 
         let weakness = if allows_insecure { None } else { weakness };
         resolved.security.push(security);
-        // An insecure listener without a host binds to loopback, so that Kafka's stock file starts safely.
+        // An insecure listener without a host binds to loopback, so that Kafka's stock file starts
+        // safely.
         if weakness.is_some() && listener.host.is_empty() {
             resolved.loopback_only.push(listener.clone());
             listener.host = "127.0.0.1".to_owned();
@@ -340,7 +348,8 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
 }
 
 impl Settings {
-    /// Replaces the port of the listener, whatever set it before. `flag` names the option that asks for it.
+    /// Replaces the port of the listener, whatever set it before. `flag` names the option that asks
+    /// for it.
     pub fn set_port(&mut self, port: u16, flag: &str) -> Result<(), ConfigError> {
         listeners::set_port(self, port, &Source::Flag(Arc::from(flag)))
     }

@@ -5,8 +5,9 @@ const LOWERED_BYTES_MIN: u64 = 8 << 20;
 
 /// Each setting with the part of the limit that its default may take: 8 stands for an eighth.
 ///
-/// Only budgets and caches are here. A limit that decides what the cluster accepts, such as the size of a request or of the actors' state,
-/// must not differ between nodes or shrink with an upgrade.
+/// Only budgets and caches are here. A limit that decides what the cluster accepts, such as the
+/// size of a request or of the actors' state, must not differ between nodes or shrink with an
+/// upgrade.
 pub(crate) const MEMORY_LIMIT_DIVISORS: [(&str, u64); 5] = [
     ("queued.max.request.bytes", 8),
     ("fetch.max.bytes", 32),
@@ -15,7 +16,8 @@ pub(crate) const MEMORY_LIMIT_DIVISORS: [(&str, u64); 5] = [
     ("nats.max.pending.bytes", 16),
 ];
 
-/// The most that a setting's default may be under a memory limit. `None` if the setting does not depend on the limit.
+/// The most that a setting's default may be under a memory limit. `None` if the setting does not
+/// depend on the limit.
 pub(crate) fn default_bytes_max(name: &str, limit_bytes: u64) -> Option<u64> {
     let (_, divisor) = MEMORY_LIMIT_DIVISORS
         .iter()

@@ -30,7 +30,8 @@ impl BrokerConfig {
             .is_empty()
     }
 
-    /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
+    /// The addresses at which other machines can reach this node, each with its protocol, such as
+    /// `mqtt 0.0.0.0:1883`.
     #[must_use]
     pub fn public_addresses(&self) -> Vec<String> {
         let kafka = self
@@ -64,12 +65,16 @@ impl BrokerConfig {
         addresses
     }
 
-    /// Derives the listener of another protocol, such as MQTT, that the setting `protocols` enables. It has the host and the security of Kafka's listener for clients, and the protocol's usual port. The bool says whether it has TLS.
+    /// Derives the listener of another protocol, such as MQTT, that the setting `protocols`
+    /// enables. It has the host and the security of Kafka's listener for clients, and the
+    /// protocol's usual port. The bool says whether it has TLS.
     ///
-    /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners` setting or no usual port.
+    /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners`
+    /// setting or no usual port.
     #[must_use]
     pub fn derived_listener(&self, protocol: Protocol) -> Option<(Listener, bool)> {
-        // `all` opens no interface for administration, and leaves the default protocols on loopback.
+        // `all` opens no interface for administration, and leaves the default protocols on
+        // loopback.
         let is_in_all = !protocol.is_on_by_default
             && ![Protocol::AMQP_MANAGEMENT, Protocol::AMQP_METRICS].contains(&protocol);
         let enables_protocol =

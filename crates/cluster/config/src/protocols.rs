@@ -1,7 +1,9 @@
-//! The list of the protocols beside Kafka's: their modules, their tables of settings, and their names and ports.
+//! The list of the protocols beside Kafka's: their modules, their tables of settings, and their
+//! names and ports.
 //!
-//! Each protocol has its typed settings in `protocols/NAME.rs`, and its table in `protocols/NAME/keys.rs`. This file names only the
-//! tables: the typed settings are read through the joined table, so an import of them would close a cycle of modules.
+//! Each protocol has its typed settings in `protocols/NAME.rs`, and its table in
+//! `protocols/NAME/keys.rs`. This file names only the tables: the typed settings are read through
+//! the joined table, so an import of them would close a cycle of modules.
 
 pub(crate) mod amqp;
 pub(crate) mod http;
@@ -12,7 +14,8 @@ pub(crate) mod rocketmq;
 
 use crate::key::ConfigKey;
 
-/// The broker settings of each protocol. The order has no effect, because the joined table is sorted by name.
+/// The broker settings of each protocol. The order has no effect, because the joined table is
+/// sorted by name.
 pub(crate) const KEY_TABLES: &[&[ConfigKey]] = &[
     amqp::keys::KEYS,
     http::keys::KEYS,
@@ -25,13 +28,15 @@ pub(crate) const KEY_TABLES: &[&[ConfigKey]] = &[
 /// A protocol beside Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// Its name in the setting `protocols`. Its settings begin with that name, with a dot in place of each dash.
+    /// Its name in the setting `protocols`. Its settings begin with that name, with a dot in place
+    /// of each dash.
     pub name: &'static str,
     /// Its usual port.
     pub port: u16,
     /// Its usual port where it demands TLS.
     pub tls_port: u16,
-    /// Whether it listens on loopback without being named. New protocols do not, so that an upgrade takes no port.
+    /// Whether it listens on loopback without being named. New protocols do not, so that an upgrade
+    /// takes no port.
     pub is_on_by_default: bool,
 }
 
@@ -71,7 +76,8 @@ impl Protocol {
         tls_port: 5671,
         is_on_by_default: false,
     };
-    /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new interface for administration.
+    /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new interface
+    /// for administration.
     pub const AMQP_MANAGEMENT: Protocol = Protocol {
         name: "amqp-management",
         port: 15672,

@@ -1,4 +1,5 @@
-//! Reads checked values as typed ones, and finds the broker setting that a topic or a group inherits.
+//! Reads checked values as typed ones, and finds the broker setting that a topic or a group
+//! inherits.
 
 use crate::key::{self, Scope};
 use crate::list;
@@ -6,8 +7,8 @@ use crate::settings::Settings;
 use crate::source::Source;
 use crate::tables;
 
-/// Reads checked values. Panics on a missing row or a value of another type; the tests of this module cover
-/// every row.
+/// Reads checked values. Panics on a missing row or a value of another type; the tests of this
+/// module cover every row.
 #[derive(Clone, Copy)]
 pub(crate) struct SettingsReader<'a> {
     pub(crate) settings: &'a Settings,
@@ -49,7 +50,9 @@ impl SettingsReader<'_> {
     }
 }
 
-/// The default of a topic or group setting: its value in normal form, the name of the setting that provides it, and the value's source. It is the key's fixed default, or else comes from one of its synonyms, which are broker settings. One that was set wins over one that only has a default.
+/// The default of a topic or group setting: its value in normal form, the name of the setting that
+/// provides it, and the value's source. It is the key's fixed default, or else comes from one of
+/// its synonyms, which are broker settings. One that was set wins over one that only has a default.
 pub(crate) fn inherited_default(
     settings: &Settings,
     key: &key::ConfigKey,

@@ -27,7 +27,8 @@ pub struct BucketConfig {
     pub endpoint: Option<String>,
     /// `remote.storage.region`.
     pub region: Option<String>,
-    /// `remote.storage.addressing`: whether the bucket's name is part of the host. `None` chooses by the endpoint.
+    /// `remote.storage.addressing`: whether the bucket's name is part of the host. `None` chooses
+    /// by the endpoint.
     pub is_virtual_hosted: Option<bool>,
     /// `remote.storage.checksum`, unless that is `none`.
     pub checksum: Option<String>,

@@ -59,7 +59,8 @@ pub struct SecurityConfig {
 }
 
 impl SecurityConfig {
-    /// Reads the security settings of the whole node, and adds invalid values to `errors`. ACLs are enforced if any listener authenticates its clients, or an authorizer is set.
+    /// Reads the security settings of the whole node, and adds invalid values to `errors`. ACLs are
+    /// enforced if any listener authenticates its clients, or an authorizer is set.
     pub(crate) fn read(
         settings: &Settings,
         listeners: Vec<ListenerSecurity>,
@@ -150,7 +151,8 @@ impl SecurityConfig {
         }
     }
 
-    /// Whether clients log in at some listener. An authorizer alone checks permissions without that.
+    /// Whether clients log in at some listener. An authorizer alone checks permissions without
+    /// that.
     #[must_use]
     pub fn has_authentication(&self) -> bool {
         self.listeners

@@ -1,7 +1,7 @@
 //! The broker settings for TLS, logins, permissions and quotas.
 //!
-//! Rows accept any text: a file of Kafka may have values that matter only on a listener that uses them.
-//! [`super::security`] checks them there.
+//! Rows accept any text: a file of Kafka may have values that matter only on a listener that uses
+//! them. [`super::security`] checks them there.
 
 use super::key::ConfigKey;
 use super::key::ValidValues::{Any, Range};

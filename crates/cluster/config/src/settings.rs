@@ -46,7 +46,9 @@ impl Settings {
         Settings::default()
     }
 
-    /// Validates a value and sets it for a broker key, which may have a `listener.name.NAME.` prefix. The same source a second time replaces its earlier value. A setting of Kafka that Walser does not have is accepted unless it asks for something Walser does not do.
+    /// Validates a value and sets it for a broker key, which may have a `listener.name.NAME.`
+    /// prefix. The same source a second time replaces its earlier value. A setting of Kafka that
+    /// Walser does not have is accepted unless it asks for something Walser does not do.
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
         let location = ErrorLocation::from_source(source.clone());
         let name = name.trim();
@@ -86,7 +88,8 @@ impl Settings {
                 .listener_overrides
                 .entry(listener.to_lowercase())
                 .or_default();
-            // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and the shortest limit wins.
+            // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and
+            // the shortest limit wins.
             let is_shorter = |current: &Setting| {
                 current.value.parse().is_ok_and(|current_ms: i64| {
                     // 0 means no limit.
@@ -126,7 +129,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for a warning, or fails, as `compatibility` says.
+    /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for a
+    /// warning, or fails, as `compatibility` says.
     fn handle_unimplemented(
         &mut self,
         name: &str,
@@ -155,7 +159,8 @@ impl Settings {
         Ok(())
     }
 
-    /// The broker's settings, with the `listener.name.NAME.` overrides of the listener `name` applied.
+    /// The broker's settings, with the `listener.name.NAME.` overrides of the listener `name`
+    /// applied.
     pub(crate) fn for_listener(&self, name: &str) -> Settings {
         let mut values = self.values.clone();
         if let Some(overrides) = self.listener_overrides.get(&name.to_lowercase()) {
@@ -188,8 +193,8 @@ impl Settings {
         }
     }
 
-    /// Sets everything in a file. `path` is the name for error messages. Returns all errors at once, so that
-    /// they can be fixed in one go.
+    /// Sets everything in a file. `path` is the name for error messages. Returns all errors at
+    /// once, so that they can be fixed in one go.
     pub fn add_file(
         &mut self,
         path: &str,
@@ -209,7 +214,8 @@ impl Settings {
         errors
     }
 
-    /// Applies the environment variables that are settings (`WALSER_*`, `KAFKA_CFG_*` and `KAFKA_*`), and returns everything that is wrong with them.
+    /// Applies the environment variables that are settings (`WALSER_*`, `KAFKA_CFG_*` and
+    /// `KAFKA_*`), and returns everything that is wrong with them.
     pub fn add_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -220,7 +226,8 @@ impl Settings {
         };
         let mut assignments: Vec<_> = variables.into_iter().filter_map(to_assignment).collect();
 
-        // A later value replaces an earlier one, so the strongest naming convention has to come last.
+        // A later value replaces an earlier one, so the strongest naming convention has to come
+        // last.
         assignments.sort();
         let mut errors = Vec::new();
         for (convention, variable, name, value) in assignments {
@@ -290,7 +297,8 @@ impl Settings {
         }
     }
 
-    /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that are set stay as they are.
+    /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that
+    /// are set stay as they are.
     pub fn set_memory_limit(&mut self, memory_limit_bytes: u64) {
         self.memory_limit_bytes = Some(memory_limit_bytes);
     }

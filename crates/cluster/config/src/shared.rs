@@ -12,7 +12,8 @@ use super::tables;
 use crate::reader::inherited_default;
 
 impl BrokerConfig {
-    /// This node's values of the settings that must be the same on all nodes, such as the default retention. The entry [`OMITTED_SETTINGS_KEY`] lists those that nobody has set here.
+    /// This node's values of the settings that must be the same on all nodes, such as the default
+    /// retention. The entry [`OMITTED_SETTINGS_KEY`] lists those that nobody has set here.
     #[must_use]
     pub fn shared_values(&self) -> SharedValues {
         let local_entry =
@@ -25,9 +26,11 @@ impl BrokerConfig {
         values
     }
 
-    /// Applies the cluster's metadata to the settings that this node started with: the dynamic configs, and the cluster's value of each setting that all nodes share.
+    /// Applies the cluster's metadata to the settings that this node started with: the dynamic
+    /// configs, and the cluster's value of each setting that all nodes share.
     ///
-    /// A value that contradicts the start settings is left out, and the errors say why. The others still count, so that a conflict about a timeout cannot bring this node's own retention back.
+    /// A value that contradicts the start settings is left out, and the errors say why. The others
+    /// still count, so that a conflict about a timeout cannot bring this node's own retention back.
     #[must_use]
     pub fn with_cluster_configs(&self, image: &Image) -> (BrokerConfig, Vec<ConfigError>) {
         let errors = match self.with_selected_configs(image, |_| true) {
@@ -48,8 +51,8 @@ impl BrokerConfig {
 
         let mut config = self.clone();
         let mut applied = Vec::new();
-        // Tries all shared settings together, and then each name alone. It goes through the names twice, because a value may be valid
-        // only once another has been applied.
+        // Tries all shared settings together, and then each name alone. It goes through the names
+        // twice, because a value may be valid only once another has been applied.
         for candidates in [&shared_names[..]]
             .into_iter()
             .chain(names.chunks(1))
@@ -65,7 +68,8 @@ impl BrokerConfig {
         (config, errors)
     }
 
-    /// The resources whose run-time settings apply to this node: the default for all brokers, and then this broker.
+    /// The resources whose run-time settings apply to this node: the default for all brokers, and
+    /// then this broker.
     fn config_resources(&self) -> [ConfigResource; 2] {
         [
             ConfigResource::ClusterDefault,
@@ -73,7 +77,9 @@ impl BrokerConfig {
         ]
     }
 
-    /// Applies the dynamic configs in `image`, and the cluster's values of the settings that all nodes share, to the settings that this node started with. Takes only those whose names `includes` accepts.
+    /// Applies the dynamic configs in `image`, and the cluster's values of the settings that all
+    /// nodes share, to the settings that this node started with. Takes only those whose names
+    /// `includes` accepts.
     fn with_selected_configs(
         &self,
         image: &Image,
@@ -99,7 +105,8 @@ impl BrokerConfig {
             };
             let local_value = comparable_value(&settings, name);
 
-            // A setting that needs a restart gets whichever value retains more data, the local one or the cluster's, because the cluster may agree on the local one next.
+            // A setting that needs a restart gets whichever value retains more data, the local one
+            // or the cluster's, because the cluster may agree on the local one next.
             let value = match key.update {
                 UpdateMode::Restart => retention_order
                     .choose(&[cluster_value, &local_value])
@@ -120,10 +127,12 @@ impl BrokerConfig {
     }
 }
 
-/// The default of this setting depends on the number of replicas, so it counts as empty here unless it is set.
+/// The default of this setting depends on the number of replicas, so it counts as empty here unless
+/// it is set.
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
-/// Whether an operator has set `name`. `log.retention.ms` also counts as set if it was given in minutes or hours.
+/// Whether an operator has set `name`. `log.retention.ms` also counts as set if it was given in
+/// minutes or hours.
 fn is_set_explicitly(settings: &Settings, name: &str) -> bool {
     let is_explicit = |name| !settings.explicit(name).is_empty();
     let has_other_unit =
@@ -131,7 +140,8 @@ fn is_set_explicitly(settings: &Settings, name: &str) -> bool {
     is_explicit(name) || (name == "log.retention.ms" && has_other_unit())
 }
 
-/// This node's value of a setting that all nodes share, in a form that nodes can compare. Empty if the setting has no value.
+/// This node's value of a setting that all nodes share, in a form that nodes can compare. Empty if
+/// the setting has no value.
 fn comparable_value(settings: &Settings, name: &str) -> String {
     let value = match name {
         MIN_IN_SYNC => settings

@@ -16,7 +16,8 @@ pub struct SlowNodeConfig {
 }
 
 impl SlowNodeConfig {
-    /// Reads the latencies above which a node counts as slow, and how long to wait for a replica after a crash. A negative wait means no limit.
+    /// Reads the latencies above which a node counts as slow, and how long to wait for a replica
+    /// after a crash. A negative wait means no limit.
     pub(crate) fn read(reader: SettingsReader<'_>) -> SlowNodeConfig {
         let time = |name| Duration::from_millis(reader.ms(name));
         SlowNodeConfig {

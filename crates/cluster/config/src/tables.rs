@@ -27,7 +27,8 @@ pub fn lookup(scope: Scope, name: &str) -> Option<&'static ConfigKey> {
     keys.get(index)
 }
 
-/// Suggests the setting whose name is closest to a misspelled `name`, if any is close: one edit, plus one for every five characters.
+/// Suggests the setting whose name is closest to a misspelled `name`, if any is close: one edit,
+/// plus one for every five characters.
 #[must_use]
 pub fn nearest_name(scope: Scope, name: &str) -> Option<&'static str> {
     let name = name.to_lowercase().replace(['_', '-'], ".");
@@ -46,7 +47,8 @@ pub fn nearest_name(scope: Scope, name: &str) -> Option<&'static str> {
     (distance <= 1 + name.len() / 5).then_some(nearest)
 }
 
-/// Finds the definition of a setting. The error says that only Kafka has it, or suggests a similar name or another scope.
+/// Finds the definition of a setting. The error says that only Kafka has it, or suggests a similar
+/// name or another scope.
 pub(crate) fn find(
     scope: Scope,
     name: &str,

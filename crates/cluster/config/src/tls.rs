@@ -1,4 +1,5 @@
-//! Kafka's `ssl.` settings, which are the same for a broker and a client, and the options of a JAAS line.
+//! Kafka's `ssl.` settings, which are the same for a broker and a client, and the options of a JAAS
+//! line.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -67,7 +68,8 @@ impl TlsSettings {
     }
 }
 
-/// Parses the options of a JAAS line such as `Module required name="value" other=word;`. A value may be quoted, and a backslash escapes the next character.
+/// Parses the options of a JAAS line such as `Module required name="value" other=word;`. A value
+/// may be quoted, and a backslash escapes the next character.
 #[must_use]
 pub fn jaas_options(mut line: &str) -> BTreeMap<String, Secret> {
     let mut options = BTreeMap::new();

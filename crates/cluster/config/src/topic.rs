@@ -10,7 +10,8 @@ use crate::reader::{SettingsReader, has_item, inherited_default};
 use crate::topic_keys::TOPIC_KEYS;
 
 /// Describes what an acknowledgement means for a topic with these settings, as a continuation of
-/// "acknowledged". Takes the values that `DescribeConfigs` reports. `None` if the durability is unknown.
+/// "acknowledged". Takes the values that `DescribeConfigs` reports. `None` if the durability is
+/// unknown.
 #[must_use]
 pub fn describe_acknowledgement(
     durability: &str,
@@ -88,7 +89,8 @@ impl TopicConfig {
         TopicConfig::build(settings, &BTreeMap::new())
     }
 
-    /// Builds a topic's typed settings from its `overrides`, which must be checked already, and from the broker's defaults.
+    /// Builds a topic's typed settings from its `overrides`, which must be checked already, and
+    /// from the broker's defaults.
     pub(crate) fn build(
         settings: &Settings,
         overrides: &BTreeMap<&'static str, String>,
@@ -133,8 +135,8 @@ impl TopicConfig {
             }
         });
 
-        // A topic with delayed delivery or tiered storage is compacted only by its own `cleanup.policy`, because the broker's default
-        // can change at any time.
+        // A topic with delayed delivery or tiered storage is compacted only by its own
+        // `cleanup.policy`, because the broker's default can change at any time.
         let may_compact =
             !(delivery_delay || tiering.is_some()) || overrides.contains_key("cleanup.policy");
         let compact = may_compact && has_item(text("cleanup.policy"), "compact");

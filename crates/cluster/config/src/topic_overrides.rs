@@ -11,9 +11,12 @@ use crate::topic::TopicConfig;
 use crate::value;
 
 impl TopicConfig {
-    /// The effective settings of an existing topic. If the minimum compaction lag is above the maximum, the one that the topic has set wins.
+    /// The effective settings of an existing topic. If the minimum compaction lag is above the
+    /// maximum, the one that the topic has set wins.
     ///
-    /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise the topic would lose its other settings: a compacted one would lose records to the default policy.
+    /// This cannot fail, and a setting that is not understood (another release may have stored it)
+    /// counts as not set. Otherwise the topic would lose its other settings: a compacted one would
+    /// lose records to the default policy.
     #[must_use]
     pub fn effective(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let mut config = TopicConfig::with_overrides(broker, overrides);
@@ -27,7 +30,8 @@ impl TopicConfig {
         config
     }
 
-    /// The broker's defaults with the overrides that are valid. Does not check whether two settings contradict each other.
+    /// The broker's defaults with the overrides that are valid. Does not check whether two settings
+    /// contradict each other.
     fn with_overrides(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         if overrides.is_empty() {
             return broker.topic_defaults.clone();
@@ -48,7 +52,8 @@ impl TopicConfig {
         TopicConfig::build(broker.settings(), &valid_overrides)
     }
 
-    /// Applies a topic's `overrides` over the broker's defaults. Rejects those that contradict each other.
+    /// Applies a topic's `overrides` over the broker's defaults. Rejects those that contradict each
+    /// other.
     pub fn resolve(
         broker: &BrokerConfig,
         overrides: &BTreeMap<String, String>,
@@ -104,8 +109,8 @@ impl TopicConfig {
     }
 }
 
-/// Checks a topic with tiered storage: the broker needs a bucket, and local retention must not exceed total retention. The error has the
-/// problem and its fix.
+/// Checks a topic with tiered storage: the broker needs a bucket, and local retention must not
+/// exceed total retention. The error has the problem and its fix.
 fn check_tiering(
     broker: &BrokerConfig,
     config: &TopicConfig,

@@ -9,7 +9,8 @@ use super::listener;
 use crate::list::items;
 use crate::offset_reset::OffsetReset;
 
-/// Validates `value` for the setting `key`, and returns it in the normal form that DescribeConfigs reports. The error names `location`, and hides a secret value.
+/// Validates `value` for the setting `key`, and returns it in the normal form that DescribeConfigs
+/// reports. The error names `location`, and hides a secret value.
 pub(crate) fn validate(
     key: &'static ConfigKey,
     value: &str,

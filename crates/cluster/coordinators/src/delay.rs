@@ -1,8 +1,13 @@
 //! Delayed delivery: the timers of one partition, and the form in which waiting records are stored.
 //!
-//! A delayed record stays in its partition, hidden from consumers. When it is due, the leader appends a visible copy. The batch with the copy also holds a hidden [`TimerCheckpoint`] that says which timers are done, so no crash can separate the two.
+//! A delayed record stays in its partition, hidden from consumers. When it is due, the leader
+//! appends a visible copy. The batch with the copy also holds a hidden [`TimerCheckpoint`] that
+//! says which timers are done, so no crash can separate the two.
 //!
-//! [`hide_delayed_records`] converts a produced batch, [`strip_hidden_records`] converts a stored one for a consumer, [`DelayTimers`] knows where records wait, and a [`TimerSelection`] selects those to append again. [`PendingMessages`] has the half records of transactional messages, and the recalls.
+//! [`hide_delayed_records`] converts a produced batch, [`strip_hidden_records`] converts a stored
+//! one for a consumer, [`DelayTimers`] knows where records wait, and a [`TimerSelection`] selects
+//! those to append again. [`PendingMessages`] has the half records of transactional messages, and
+//! the recalls.
 //!
 //! Not here: I/O and clocks. [`DelayTimers`] and [`TimerSelection`] do not know what a record is.
 

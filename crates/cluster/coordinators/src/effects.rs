@@ -14,9 +14,10 @@ pub struct RequestToken(pub u64);
 ///
 /// The driver appends `records` in order as one batch, and releases `replies` once that batch is
 /// durable. It may split a batch that is too large, such as the deletion of a group with very many
-/// offsets, at any record: every prefix can be replayed. If the append fails, the driver converts the
-/// replies with [`GroupReply::into_error`], closes the shard with
-/// [`GroupShard::close_after_failure`](crate::GroupShard::close_after_failure), and loads a new shard from the log.
+/// offsets, at any record: every prefix can be replayed. If the append fails, the driver converts
+/// the replies with [`GroupReply::into_error`], closes the shard with
+/// [`GroupShard::close_after_failure`](crate::GroupShard::close_after_failure), and loads a new
+/// shard from the log.
 #[derive(Debug, Default, PartialEq)]
 #[must_use = "dropped effects are lost records and unanswered requests"]
 pub struct Effects {
@@ -24,11 +25,12 @@ pub struct Effects {
     pub records: Vec<CoordinatorRecord>,
     /// The records belong to this producer's transaction, so they are appended as its batch.
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
-    /// Replies to release once `records` are durable; at once if there are no records and `awaits_earlier_appends` is false.
+    /// Replies to release once `records` are durable; at once if there are no records and
+    /// `awaits_earlier_appends` is false.
     pub replies: Vec<(RequestToken, GroupReply)>,
-    /// The replies show state that earlier records wrote, such as an offset or an assignment. Hold them
-    /// until all earlier appends of this shard are durable, else a client sees state that a crash may
-    /// undo.
+    /// The replies show state that earlier records wrote, such as an offset or an assignment. Hold
+    /// them until all earlier appends of this shard are durable, else a client sees state that a
+    /// crash may undo.
     pub awaits_earlier_appends: bool,
 }
 

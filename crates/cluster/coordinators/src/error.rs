@@ -1,5 +1,5 @@
-//! Errors of group requests. The variants are named after Kafka's error codes, and the front end maps
-//! them one to one.
+//! Errors of group requests. The variants are named after Kafka's error codes, and the front end
+//! maps them one to one.
 
 /// Why a group request, or a part of it, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
@@ -79,8 +79,8 @@ pub enum GroupError {
     /// A member of a managed group commits in a version without member epochs.
     #[error("the version of the request is too old for this group")]
     UnsupportedVersion,
-    /// The protocol has no error for the reason: the group's metadata no longer fits into one record,
-    /// or a pending member claims an instance id.
+    /// The protocol has no error for the reason: the group's metadata no longer fits into one
+    /// record, or a pending member claims an instance id.
     #[error("the request cannot be carried out")]
     UnknownServerError,
 }

@@ -1,13 +1,15 @@
 //! One classic group: its members, its generation and its state.
 //!
-//! This file has the state and the functions that keep it consistent. The transitions are in `join`,
-//! `rebalance`, `sync` and `session`, descriptions in `describe`, records in `persist`.
+//! This file has the state and the functions that keep it consistent. The transitions are in
+//! `join`, `rebalance`, `sync` and `session`, descriptions in `describe`, records in `persist`.
 //!
-//! While a group uses a newer protocol, `managed` has its members. The classic state is then empty, and
-//! only the offsets are used. `migrate` converts between the two.
+//! While a group uses a newer protocol, `managed` has its members. The classic state is then empty,
+//! and only the offsets are used. `migrate` converts between the two.
 //!
 //! Invariants:
-//! - `awaiting_join` is the number of members with a parked join; `protocol_support` counts how many members offer each protocol; `metadata_bytes` sums what they offer; `static_members` names exactly the members with an instance id;
+//! - `awaiting_join` is the number of members with a parked join; `protocol_support` counts how
+//!   many members offer each protocol; `metadata_bytes` sums what they offer; `static_members`
+//!   names exactly the members with an instance id;
 //! - `leader` names a member, or there are no members;
 //! - a join is parked only in `PreparingRebalance`, a sync only in `CompletingRebalance`;
 //! - a group has no members in `Empty`, and some in `Stable` and `CompletingRebalance`;
@@ -47,7 +49,8 @@ use std::time::Duration;
 /// Which wait the join timer measures, and so what happens when it fires.
 #[derive(Clone, Copy, Debug)]
 enum JoinPhase {
-    /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be extended by up to `remaining`.
+    /// The first rebalance of an empty group waits for more members. `delay` is running now, and
+    /// may be extended by up to `remaining`.
     Initial {
         delay: Duration,
         remaining: Duration,
@@ -86,7 +89,8 @@ pub(crate) struct Group {
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
     seen_recoveries: SeenRecoveries,
-    /// The stored record named no leader, so no member watches the topics for changes until the group rebalances.
+    /// The stored record named no leader, so no member watches the topics for changes until the
+    /// group rebalances.
     is_leaderless: bool,
     /// Set while the group uses server-side assignment, as a consumer, share or streams group.
     pub(crate) managed: Option<Box<ManagedGroup>>,
@@ -95,7 +99,8 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// A group without members. The first join creates one, or the first commit of a simple consumer.
+    /// A group without members. The first join creates one, or the first commit of a simple
+    /// consumer.
     pub(crate) fn new(id: Arc<str>, wall_time: Timestamp) -> Self {
         Self {
             id,
@@ -151,7 +156,8 @@ impl Group {
             .filter(|member_list| member_list.has_members())
     }
 
-    /// Whether RocketMQ consumers are members of the group or hold locks in it. Observers do not count.
+    /// Whether RocketMQ consumers are members of the group or hold locks in it. Observers do not
+    /// count.
     pub(crate) fn has_rocketmq_members_or_locks(&self) -> bool {
         self.rocketmq_members
             .as_ref()
@@ -162,7 +168,9 @@ impl Group {
         self.protocol_type.as_deref() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
-    /// Whether a member may be subscribed to `topic`, be it a RocketMQ consumer, a member with server-side assignment (`managed`) or a classic member. If the metadata of classic consumers cannot be decoded, they may be subscribed to any topic.
+    /// Whether a member may be subscribed to `topic`, be it a RocketMQ consumer, a member with
+    /// server-side assignment (`managed`) or a classic member. If the metadata of classic consumers
+    /// cannot be decoded, they may be subscribed to any topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
         if let Some(member_list) = self.active_rocketmq_members() {
             return member_list.is_subscribed(topic);
@@ -176,7 +184,8 @@ impl Group {
         )
     }
 
-    /// Whether a member is known to subscribe to `topic`, and so will commit offsets for it. A share group commits none. `managed` is set for a group with server-side assignment.
+    /// Whether a member is known to subscribe to `topic`, and so will commit offsets for it. A
+    /// share group commits none. `managed` is set for a group with server-side assignment.
     pub(crate) fn commits_offsets_for(&self, topic: &str) -> bool {
         match &self.managed {
             Some(managed) => {
@@ -217,7 +226,8 @@ impl Group {
             .unwrap_or_default()
     }
 
-    /// Whether a joining member is compatible with the group: it has the group's protocol type, and all members support one of its `protocols`. An empty group accepts any that are not empty.
+    /// Whether a joining member is compatible with the group: it has the group's protocol type, and
+    /// all members support one of its `protocols`. An empty group accepts any that are not empty.
     fn supports_protocols(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.state == GroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -255,7 +265,9 @@ impl Group {
             .map(|(name, _)| Arc::clone(name))
     }
 
-    /// The subscribed topics of all members, from their metadata under the chosen protocol. `None` if they are unknown: the members are no consumers, no protocol is chosen, or a member's metadata cannot be decoded.
+    /// The subscribed topics of all members, from their metadata under the chosen protocol. `None`
+    /// if they are unknown: the members are no consumers, no protocol is chosen, or a member's
+    /// metadata cannot be decoded.
     fn compute_subscribed_topics(&self) -> Option<BTreeSet<Arc<str>>> {
         if !self.uses_consumer_protocol() {
             return None;
@@ -277,14 +289,16 @@ impl Group {
         Some(topics)
     }
 
-    /// Checks that the member exists, and that `instance_id`, if there is one, belongs to that member.
+    /// Checks that the member exists, and that `instance_id`, if there is one, belongs to that
+    /// member.
     fn validate_member(
         &self,
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupError> {
-        // After a session timeout, librdkafka sends an empty member id with its instance id. Nobody has replaced that member, and
-        // `FencedInstanceId` would be fatal for it, so it gets `UnknownMemberId`.
+        // After a session timeout, librdkafka sends an empty member id with its instance id. Nobody
+        // has replaced that member, and `FencedInstanceId` would be fatal for it, so it gets
+        // `UnknownMemberId`.
         if !member_id.is_empty()
             && let Some(instance_id) = instance_id
         {
@@ -341,7 +355,8 @@ impl Group {
         self.members.insert(Arc::clone(&member.id), member);
     }
 
-    /// Removes a member, and fails its waiting JoinGroup and SyncGroup requests with `error`. The caller starts the rebalance.
+    /// Removes a member, and fails its waiting JoinGroup and SyncGroup requests with `error`. The
+    /// caller starts the rebalance.
     fn remove_member(&mut self, context: &mut Context<'_>, member_id: &str, error: GroupError) {
         if let Some(mut member) = self.members.remove(member_id) {
             context.timers.cancel(&mut member.session_timer);
@@ -439,8 +454,8 @@ impl Group {
 #[cfg(test)]
 mod check;
 
-/// The topic recoveries that a group has reacted to. This is not stored, because the committed offsets show a new coordinator
-/// which of them are outdated.
+/// The topic recoveries that a group has reacted to. This is not stored, because the committed
+/// offsets show a new coordinator which of them are outdated.
 #[derive(Debug, Default)]
 struct SeenRecoveries {
     /// The version of the topics at the last check.

@@ -1,7 +1,8 @@
-//! Assigns groups to partitions of `__consumer_offsets` as Kafka does: Kafka's tools and imported log
-//! directories rely on it.
+//! Assigns groups to partitions of `__consumer_offsets` as Kafka does: Kafka's tools and imported
+//! log directories rely on it.
 
-/// The partition of `__consumer_offsets` that holds `group_id`, of `partitions` (zero counts as one).
+/// The partition of `__consumer_offsets` that holds `group_id`, of `partitions` (zero counts as
+/// one).
 ///
 /// Kafka takes the absolute value of Java's string hash over UTF-16 units, modulo the number of
 /// partitions. The smallest integer has no absolute value and counts as zero.

@@ -3,8 +3,8 @@
 //! One [`GroupShard`] owns all groups that hash to one partition of `__consumer_offsets`
 //! ([`partition_for`]). A driver passes it requests and the time. The shard returns [`Effects`]:
 //! records to append to that partition, and replies to release once those records are durable. The
-//! shard parks requests that have to wait under the driver's [`RequestToken`]: a join waits for the other
-//! members, a sync for the leader's assignment.
+//! shard parks requests that have to wait under the driver's [`RequestToken`]: a join waits for the
+//! other members, a sync for the leader's assignment.
 //!
 //! Invariants:
 //! - every token handed to [`GroupShard::handle`] is answered exactly once, unless the shard is
@@ -14,12 +14,12 @@
 //!   rebalance;
 //! - the state holds no reference to a receive buffer.
 //!
-//! [`managed`] has the groups whose work the coordinator assigns: consumer, share and streams groups.
-//! [`member_list`] has the members of a group that divide the partitions themselves.
+//! [`managed`] has the groups whose work the coordinator assigns: consumer, share and streams
+//! groups. [`member_list`] has the members of a group that divide the partitions themselves.
 //! [`transactions`] has the transaction coordinator, which is built and driven in the same way.
 //!
-//! Not here: clocks (the time is an argument), randomness (the driver passes it with the join), wire
-//! structs, tasks, logging.
+//! Not here: clocks (the time is an argument), randomness (the driver passes it with the join),
+//! wire structs, tasks, logging.
 
 pub mod accounts;
 mod config;

@@ -1,13 +1,14 @@
-//! Managed groups, whose work the coordinator assigns: consumer groups (KIP-848), share groups (KIP-932)
-//! and streams groups (KIP-1071). One mechanism serves all three.
+//! Managed groups, whose work the coordinator assigns: consumer groups (KIP-848), share groups
+//! (KIP-932) and streams groups (KIP-1071). One mechanism serves all three.
 //!
-//! A change of the members raises the group epoch (`heartbeat`). An assignor then computes a target for
-//! that epoch (`target`). Each member moves to its target with its own heartbeats (`reconcile`). No
-//! request is parked.
+//! A change of the members raises the group epoch (`heartbeat`). An assignor then computes a target
+//! for that epoch (`target`). Each member moves to its target with its own heartbeats
+//! (`reconcile`). No request is parked.
 //!
 //! Invariants:
 //! - member epoch <= target epoch <= group epoch;
-//! - outside of share groups, a member gets a partition or an active task only while no other holds it;
+//! - outside of share groups, a member gets a partition or an active task only while no other holds
+//!   it;
 //! - a process holds a task in one role at most;
 //! - every prefix of the records can be replayed, and all of them rebuild every member exactly.
 

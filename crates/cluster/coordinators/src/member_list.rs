@@ -1,11 +1,15 @@
-//! The member list of a group of RocketMQ consumers, which divide the partitions among themselves: who is there, their filters, and their locks.
+//! The member list of a group of RocketMQ consumers, which divide the partitions among themselves:
+//! who is there, their filters, and their locks.
 //!
-//! Members do not talk to the coordinator. The node that a member is connected to renews its membership periodically.
+//! Members do not talk to the coordinator. The node that a member is connected to renews its
+//! membership periodically.
 //!
 //! Invariants:
 //! - a partition has at most one lock, and a change of its holder is stored before it is answered;
-//! - after a replay, every member and every lock counts as just renewed. So a new coordinator expires no lock early;
-//! - an observer, which is a consumer of a share group's queues, only appears in descriptions. It is not stored, and blocks nothing.
+//! - after a replay, every member and every lock counts as just renewed. So a new coordinator
+//!   expires no lock early;
+//! - an observer, which is a consumer of a share group's queues, only appears in descriptions. It
+//!   is not stored, and blocks nothing.
 
 mod calls;
 mod stored;
@@ -35,7 +39,8 @@ use crate::timers::Timer;
 /// How often a node renews the membership of each of its clients.
 pub const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
-/// A member expires this long after its last renewal. The clients of a dead node need 30 seconds to find another node.
+/// A member expires this long after its last renewal. The clients of a dead node need 30 seconds to
+/// find another node.
 const MEMBER_TTL: Duration = Duration::from_secs(40);
 
 /// A lock expires this long after its last renewal. Clients trust a lock for half of this time.
@@ -147,7 +152,9 @@ impl RocketMqMembers {
         all.into_iter().cloned().collect()
     }
 
-    /// Adds a RocketMQ client to the group, or renews its membership. Writes a record if a regular member is new or has changed. An observer (a consumer of share-group queues) is only listed, and not stored. Fails if a limit is exceeded.
+    /// Adds a RocketMQ client to the group, or renews its membership. Writes a record if a regular
+    /// member is new or has changed. An observer (a consumer of share-group queues) is only listed,
+    /// and not stored. Fails if a limit is exceeded.
     pub(crate) fn register(
         &mut self,
         group: &str,
@@ -165,7 +172,8 @@ impl RocketMqMembers {
         } = registration;
         let existing = self.members.get(&member.id);
 
-        // Ignore a renewal for an old connection that nobody has closed: the member has moved to a newer one.
+        // Ignore a renewal for an old connection that nobody has closed: the member has moved to a
+        // newer one.
         if is_renewal
             && existing.is_some_and(|entry| {
                 entry
@@ -230,14 +238,16 @@ impl RocketMqMembers {
         Ok(())
     }
 
-    /// Removes a member, unless it has come back on another connection. Its locks stay: it may still be at work.
+    /// Removes a member, unless it has come back on another connection. Its locks stay: it may
+    /// still be at work.
     pub(crate) fn leave(&mut self, group: &str, id: &str, connection: u64, records: &mut Records) {
         self.remove_members_where(group, records, |entry| {
             *entry.member.id == *id && entry.connection.is_none_or(|last| last == connection)
         });
     }
 
-    /// Removes the clients that `should_remove` selects. Adds a tombstone for each, except for observers, which are not stored.
+    /// Removes the clients that `should_remove` selects. Adds a tombstone for each, except for
+    /// observers, which are not stored.
     fn remove_members_where(
         &mut self,
         group: &str,
@@ -251,7 +261,9 @@ impl RocketMqMembers {
         records.extend(removed.map(|(id, _)| entry_tombstone(group, &Entry::Member(id))));
     }
 
-    /// Takes or renews a RocketMQ consumer's locks on `queues`, which are partitions. A lock can be taken if it has expired, or if there is none and the group is below its limit. Returns the queues among them that `client` now holds.
+    /// Takes or renews a RocketMQ consumer's locks on `queues`, which are partitions. A lock can be
+    /// taken if it has expired, or if there is none and the group is below its limit. Returns the
+    /// queues among them that `client` now holds.
     pub(crate) fn lock(
         &mut self,
         group: &str,
@@ -311,7 +323,8 @@ impl RocketMqMembers {
         records.extend(expired.map(|(queue, _)| entry_tombstone(group, &Entry::Lock(queue))));
     }
 
-    /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone, which removes the entry. The expiry times are set when the replay ends.
+    /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone,
+    /// which removes the entry. The expiry times are set when the replay ends.
     pub(crate) fn replay(
         &mut self,
         entry: Entry,

@@ -66,7 +66,8 @@ impl GroupOffsets {
         removed
     }
 
-    /// The committed offsets of the `requested` partitions, in the same order. Ignores offsets that were committed under another topic id: that topic was deleted.
+    /// The committed offsets of the `requested` partitions, in the same order. Ignores offsets that
+    /// were committed under another topic id: that topic was deleted.
     pub(crate) fn fetch_partitions(&self, requested: Vec<TopicPartitions>) -> Vec<FetchedTopic> {
         requested
             .into_iter()
@@ -113,7 +114,9 @@ impl GroupOffsets {
             .collect()
     }
 
-    /// Removes the offsets that `should_remove` selects, and adds their tombstones to `records`. Stops once the tombstones reach `bytes_max`. Returns how many offsets were removed, and whether the limit was reached.
+    /// Removes the offsets that `should_remove` selects, and adds their tombstones to `records`.
+    /// Stops once the tombstones reach `bytes_max`. Returns how many offsets were removed, and
+    /// whether the limit was reached.
     pub(crate) fn remove_where(
         &mut self,
         group: &str,

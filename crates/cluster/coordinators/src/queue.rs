@@ -1,17 +1,20 @@
-//! Queues: many consumers share the records of a partition, and acknowledge (settle) each record individually.
+//! Queues: many consumers share the records of a partition, and acknowledge (settle) each record
+//! individually.
 //!
-//! A [`SharePartition`] runs at the partition's leader, one for each group. It knows offsets, and neither records nor
-//! protocols. A [`ShareStateShard`] stores the progress of queues in one partition of `__share_group_state`.
+//! A [`SharePartition`] runs at the partition's leader, one for each group. It knows offsets, and
+//! neither records nor protocols. A [`ShareStateShard`] stores the progress of queues in one
+//! partition of `__share_group_state`.
 //!
 //! Invariants:
 //! - at most one consumer holds a record at a time;
 //! - a record is done only if it was accepted, or discarded, or is not in the log;
 //! - a group with a dead-letter topic discards a record only once that topic has it;
-//! - stored progress only moves up, so writes may be repeated or arrive late. Only a reset takes it back;
+//! - stored progress only moves up, so writes may be repeated or arrive late. Only a reset takes it
+//!   back;
 //! - stored progress refers to the log as it was under the leader of the stored epoch.
 //!
-//! Leases and retry times are stored. The lock of a consumer with a session is not, because the session ends
-//! with the leader.
+//! Leases and retry times are stored. The lock of a consumer with a session is not, because the
+//! session ends with the leader.
 
 pub mod anchored;
 mod dead_letters;

@@ -109,8 +109,8 @@ pub struct LeftMember {
 pub struct GroupDescription {
     /// The group.
     pub group_id: String,
-    /// Why there is no description. With `GroupIdNotFound` the state is `Dead`, which DescribeGroups shows
-    /// without an error before version 6.
+    /// Why there is no description. With `GroupIdNotFound` the state is `Dead`, which
+    /// DescribeGroups shows without an error before version 6.
     pub error: Option<GroupError>,
     /// Its state.
     pub state: GroupState,
@@ -170,7 +170,8 @@ pub struct GroupSubscriptions {
 /// How the subscriptions of a group's members differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionMismatch {
-    /// Observers (consumers of queues) use the same group id as the members, but store their progress elsewhere.
+    /// Observers (consumers of queues) use the same group id as the members, but store their
+    /// progress elsewhere.
     Protocols,
     /// They have different filters for one topic.
     Filters,
@@ -229,7 +230,8 @@ pub struct CommittedOffset {
     pub offset: Offset,
     /// The leader epoch of the last record read, `LeaderEpoch::NONE` if unknown.
     pub leader_epoch: LeaderEpoch,
-    /// The epoch that the partition was in at the commit, `LeaderEpoch::NONE` if unknown. Clients never see it.
+    /// The epoch that the partition was in at the commit, `LeaderEpoch::NONE` if unknown. Clients
+    /// never see it.
     pub commit_leader_epoch: LeaderEpoch,
     /// The client's metadata string.
     pub metadata: Box<str>,
@@ -242,7 +244,8 @@ pub struct CommittedOffset {
 }
 
 impl GroupReply {
-    /// Replaces a successful outcome by `error`, because the request's records could not be made durable. An outcome that is an error already stays.
+    /// Replaces a successful outcome by `error`, because the request's records could not be made
+    /// durable. An outcome that is an error already stays.
     #[must_use]
     pub fn into_error(self, error: GroupError) -> Self {
         match self {

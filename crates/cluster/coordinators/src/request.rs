@@ -1,5 +1,5 @@
-//! Requests to a shard. They own their data: front ends copy it, so that a group never keeps a receive
-//! buffer alive.
+//! Requests to a shard. They own their data: front ends copy it, so that a group never keeps a
+//! receive buffer alive.
 
 use crate::error::GroupError;
 pub use crate::group::protocol::Protocol;
@@ -17,7 +17,8 @@ use std::sync::Arc;
 pub enum GroupRequest {
     /// Joins the group, or its next generation.
     Join(JoinRequest),
-    /// Fetches the member's assignment. The leader's request also brings the assignment of all members.
+    /// Fetches the member's assignment. The leader's request also brings the assignment of all
+    /// members.
     Sync(SyncRequest),
     /// Keeps the session alive. The reply says whether the group is rebalancing.
     Heartbeat(HeartbeatRequest),
@@ -178,7 +179,8 @@ pub struct CommitOffsets {
     pub generation: i32,
     /// Versions 2 to 4: how long to keep these offsets, instead of the configured retention.
     pub retention_ms: Option<i64>,
-    /// The client knows `GroupIdNotFound` and `StaleMemberEpoch`. Others get `IllegalGeneration` instead.
+    /// The client knows `GroupIdNotFound` and `StaleMemberEpoch`. Others get `IllegalGeneration`
+    /// instead.
     pub knows_member_epochs: bool,
     /// TxnOffsetCommit: the offsets count once this producer's transaction is committed.
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
@@ -291,7 +293,8 @@ impl GroupRequest {
         }
     }
 
-    /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
+    /// The reply that rejects the request with `error`. It is also used while the coordinator is
+    /// loading or closed.
     #[must_use]
     pub fn error_reply(&self, error: GroupError) -> GroupReply {
         match self {
@@ -299,12 +302,14 @@ impl GroupRequest {
                 error,
                 member_id: request.member_id.as_str().into(),
             })),
-            // As in Kafka: the members have to rejoin anyway, and older clients treat `CoordinatorLoadInProgress` as fatal.
+            // As in Kafka: the members have to rejoin anyway, and older clients treat
+            // `CoordinatorLoadInProgress` as fatal.
             Self::Sync(_) if error == GroupError::CoordinatorLoadInProgress => {
                 GroupReply::Sync(Err(GroupError::RebalanceInProgress))
             }
             Self::Sync(_) => GroupReply::Sync(Err(error)),
-            // As in Kafka: the member is probably still in the group, and clients treat `CoordinatorLoadInProgress` as a failure.
+            // As in Kafka: the member is probably still in the group, and clients treat
+            // `CoordinatorLoadInProgress` as a failure.
             Self::Heartbeat(_) if error == GroupError::CoordinatorLoadInProgress => {
                 GroupReply::Heartbeat(Ok(()))
             }
@@ -333,7 +338,8 @@ impl GroupRequest {
     }
 }
 
-/// The results of a rejected offset commit. Sets `error` for every partition, as the response has no error for the whole request.
+/// The results of a rejected offset commit. Sets `error` for every partition, as the response has
+/// no error for the whole request.
 pub(crate) fn commit_error_results(request: &CommitOffsets, error: GroupError) -> Vec<TopicResult> {
     request
         .topics

@@ -1,9 +1,10 @@
 //! One partition of `__consumer_offsets`: all groups that hash to it.
 //!
-//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and ticks.
-//! The state changes before the records are durable; replies wait for the records (see [`Effects`]).
-//! Nothing is undone: when an append fails, the driver closes the shard ([`GroupShard::close_after_failure`]), which
-//! answers all parked requests, and replays the log into a new one.
+//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and
+//! ticks. The state changes before the records are durable; replies wait for the records (see
+//! [`Effects`]). Nothing is undone: when an append fails, the driver closes the shard
+//! ([`GroupShard::close_after_failure`]), which answers all parked requests, and replays the log
+//! into a new one.
 //!
 //! The driver guards a shard with one lock.
 
@@ -52,13 +53,16 @@ pub struct GroupShard {
     pending_offsets: PendingOffsets,
     timers: Timers,
     replayed: ReplayCounts,
-    /// Tombstones that complete the group conversions which the previous coordinator did not finish.
+    /// Tombstones that complete the group conversions which the previous coordinator did not
+    /// finish.
     pending_tombstones: Vec<CoordinatorRecord>,
     clock_uncertainty_ms: i64,
 }
 
 impl GroupShard {
-    /// For each consumer group that reads a partition, the first offset that it has not committed, and the partition's leader epoch at that commit. A group that subscribes to the topic and has no commit yet is at offset zero.
+    /// For each consumer group that reads a partition, the first offset that it has not committed,
+    /// and the partition's leader epoch at that commit. A group that subscribes to the topic and
+    /// has no commit yet is at offset zero.
     pub fn consumer_positions(
         &self,
         topic: &str,
@@ -74,7 +78,8 @@ impl GroupShard {
             })
     }
 
-    /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::finish_loading`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::finish_loading`]
+    /// is called.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {
         Self {
@@ -97,13 +102,14 @@ impl GroupShard {
         Self { cluster, ..self }
     }
 
-    /// Sets by how many milliseconds the wall clock may be behind. Records get the latest possible time, and offsets expire by
-    /// the earliest.
+    /// Sets by how many milliseconds the wall clock may be behind. Records get the latest possible
+    /// time, and offsets expire by the earliest.
     pub fn set_clock_uncertainty(&mut self, ms: i64) {
         self.clock_uncertainty_ms = ms;
     }
 
-    /// Handles a request to the group coordinator. The reply is in the returned effects, or in later ones if the request has to wait.
+    /// Handles a request to the group coordinator. The reply is in the returned effects, or in
+    /// later ones if the request has to wait.
     ///
     /// `now` is monotonic. `wall_time` is the time of day, for records.
     pub fn handle(
@@ -126,7 +132,8 @@ impl GroupShard {
         }
 
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
-        // After an unclean election, the members of a classic group may have to rejoin to fetch corrected offsets.
+        // After an unclean election, the members of a classic group may have to rejoin to fetch
+        // corrected offsets.
         if let Some(group) =
             group.filter(|group| group.managed.is_none() && !group.has_rocketmq_members_or_locks())
         {
@@ -143,7 +150,8 @@ impl GroupShard {
             group.evict_members_after_recovery(context, &*self.cluster.topics());
         }
 
-        // The eviction has written a record. A commit could clear it, or put it into a transaction. So reject the commit: its sender is no longer a member.
+        // The eviction has written a record. A commit could clear it, or put it into a transaction.
+        // So reject the commit: its sender is no longer a member.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects
                 .replies
@@ -223,14 +231,15 @@ impl GroupShard {
         effects
     }
 
-    /// The earliest time at which [`GroupShard::tick`] can have something to do. It may find nothing, as
-    /// a postponed deadline is only noticed at its old time.
+    /// The earliest time at which [`GroupShard::tick`] can have something to do. It may find
+    /// nothing, as a postponed deadline is only noticed at its old time.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
         self.timers.next()
     }
 
-    /// Handles the timers that are due: ends sessions and rebalances, and expires offsets. Stops when the records fill a batch; the rest is due at once.
+    /// Handles the timers that are due: ends sessions and rebalances, and expires offsets. Stops
+    /// when the records fill a batch; the rest is due at once.
     pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> Effects {
         let mut effects = Effects::default();
         // These tombstones finish group conversions that the previous coordinator left incomplete.
@@ -253,7 +262,8 @@ impl GroupShard {
         effects
     }
 
-    /// Passes a due timer to its group, its member, or the group's list of RocketMQ consumers. Does nothing if the timer was postponed or its owner is gone.
+    /// Passes a due timer to its group, its member, or the group's list of RocketMQ consumers. Does
+    /// nothing if the timer was postponed or its owner is gone.
     fn dispatch_timer(
         &mut self,
         now: Duration,
@@ -323,15 +333,16 @@ impl GroupShard {
     }
 
     /// Closes the shard because an append of its records failed. Answers all parked and all later
-    /// requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the
-    /// new shard that the driver loads from the log.
+    /// requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and
+    /// find the new shard that the driver loads from the log.
     ///
     /// The driver converts the replies of the failed append with [`GroupReply::into_error`].
     pub fn close_after_failure(&mut self) -> Vec<(RequestToken, GroupReply)> {
         self.close(GroupError::CoordinatorNotAvailable)
     }
 
-    /// Closes the shard, and returns the replies that fail all waiting requests with `error`. All later requests fail with it too. It is `NotCoordinator` if the partition has moved.
+    /// Closes the shard, and returns the replies that fail all waiting requests with `error`. All
+    /// later requests fail with it too. It is `NotCoordinator` if the partition has moved.
     pub fn close(&mut self, error: GroupError) -> Vec<(RequestToken, GroupReply)> {
         let mut replies = Vec::new();
         for group in self.groups.values_mut() {

@@ -1,9 +1,9 @@
 //! [`Deadlines`] that are cheap to postpone, for the members and transactions of one shard.
 //!
-//! Every heartbeat postpones a deadline, and few deadlines expire. Postponing therefore only writes the
-//! new deadline into its [`DelayTimer`]. The map keeps the earlier entry; when that comes due, it is inserted
-//! again at the new deadline. Cancelling removes the entry at once, so the map never has more than one
-//! entry per timer.
+//! Every heartbeat postpones a deadline, and few deadlines expire. Postponing therefore only writes
+//! the new deadline into its [`DelayTimer`]. The map keeps the earlier entry; when that comes due,
+//! it is inserted again at the new deadline. Cancelling removes the entry at once, so the map never
+//! has more than one entry per timer.
 
 use deadlines::Deadlines;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ pub(crate) struct Timer {
     entry: Option<Entry>,
 }
 
-/// All deadlines, earliest first. Equal ones are in the order in which they were set. The key `K` names the
-/// owner of a deadline.
+/// All deadlines, earliest first. Equal ones are in the order in which they were set. The key `K`
+/// names the owner of a deadline.
 #[derive(Debug)]
 pub(crate) struct Timers<K = TimerKey> {
     entries: Deadlines<Duration, u64, K>,
@@ -59,7 +59,8 @@ impl Timer {
 }
 
 impl<K> Timers<K> {
-    /// Sets `timer` to expire at `due`. If it has an entry for an earlier time, that entry stays and is moved only when it comes due, which makes postponing cheap.
+    /// Sets `timer` to expire at `due`. If it has an entry for an earlier time, that entry stays
+    /// and is moved only when it comes due, which makes postponing cheap.
     pub(crate) fn arm(&mut self, timer: &mut Timer, due: Duration, key: impl FnOnce() -> K) {
         timer.due = Some(due);
         match timer.entry {
@@ -91,7 +92,8 @@ impl<K> Timers<K> {
         self.entries.pop_due(now).map(|(_, key)| key)
     }
 
-    /// Whether `timer`, whose entry was just popped, has really expired. If it was postponed meanwhile, inserts a new entry and returns false.
+    /// Whether `timer`, whose entry was just popped, has really expired. If it was postponed
+    /// meanwhile, inserts a new entry and returns false.
     pub(crate) fn confirm_due(&mut self, timer: &mut Timer, now: Duration, key: K) -> bool {
         timer.entry = None;
         match timer.due {

@@ -68,7 +68,8 @@ impl CallError {
 }
 
 impl CallError {
-    /// Converts the error of a retry to `OutcomeUnknown`, because the first attempt may have taken effect.
+    /// Converts the error of a retry to `OutcomeUnknown`, because the first attempt may have taken
+    /// effect.
     pub(crate) fn after_unknown_outcome(self) -> CallError {
         match self {
             CallError::NotSent(cause) | CallError::OutcomeUnknown(cause) => {

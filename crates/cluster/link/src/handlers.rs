@@ -48,7 +48,8 @@ fn decode<R: Request>(bytes: &[u8]) -> Option<Box<dyn AnyRequest>> {
 }
 
 impl Handlers {
-    /// Registers `handler` for requests of type `R` from other nodes. It keeps only a weak reference to `server`, and handles nothing once that is dropped.
+    /// Registers `handler` for requests of type `R` from other nodes. It keeps only a weak
+    /// reference to `server`, and handles nothing once that is dropped.
     pub(crate) fn add_handler<S, R, F>(
         &self,
         server: &Arc<S>,
@@ -106,7 +107,8 @@ impl Handlers {
         })
     }
 
-    /// Calls the request's handler, and returns its future. Fails with `NotReady` if the handler's server is gone.
+    /// Calls the request's handler, and returns its future. Fails with `NotReady` if the handler's
+    /// server is gone.
     pub(crate) fn start_handler(
         &self,
         request: Box<dyn AnyRequest>,
@@ -118,7 +120,8 @@ impl Handlers {
         })
     }
 
-    /// Runs `action` on the handler for this kind of request. Without one, the error is the retriable `NotReady` while this node still registers handlers, and `Unsupported` afterwards.
+    /// Runs `action` on the handler for this kind of request. Without one, the error is the
+    /// retriable `NotReady` while this node still registers handlers, and `Unsupported` afterwards.
     fn with_handler<T>(
         &self,
         kind: MessageKind,

@@ -28,7 +28,8 @@ use crate::validity::{NodeId, Validity};
 /// The acceptor sends a frame so soon after it has received bytes, even if no response is ready.
 const KEEPALIVE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// What becomes of a request. The response is encoded only when the socket has capacity, so the memory that its handler has reserved stays reserved until then.
+/// What becomes of a request. The response is encoded only when the socket has capacity, so the
+/// memory that its handler has reserved stays reserved until then.
 struct FinishedRequest {
     id: RequestId,
     outcome: Result<Box<dyn AnyResponse>, Rejection>,
@@ -44,9 +45,11 @@ struct IncomingConnection<'a> {
 }
 
 impl Link {
-    /// Serves a connection that another node has opened with `hello`. It ends when either side closes it, or when that node opens a newer one of the same traffic class.
+    /// Serves a connection that another node has opened with `hello`. It ends when either side
+    /// closes it, or when that node opens a newer one of the same traffic class.
     ///
-    /// The caller has checked that the peer is a node. It has also responded to the Kafka Envelope request that carried `hello`.
+    /// The caller has checked that the peer is a node. It has also responded to the Kafka Envelope
+    /// request that carried `hello`.
     #[env::boxed]
     pub async fn accept(self: &Arc<Link>, stream: &mut Stream, hello: &Hello) -> io::Result<()> {
         let (finished_sender, finished) = mpsc::unbounded_channel();
@@ -82,7 +85,9 @@ impl Link {
         }
     }
 
-    /// Why this node rejects a connection: its `hello` is meant for another node or cluster. `None` accepts it. The Raft quorum's connections are always accepted, because it checks each of its messages by itself.
+    /// Why this node rejects a connection: its `hello` is meant for another node or cluster. `None`
+    /// accepts it. The Raft quorum's connections are always accepted, because it checks each of its
+    /// messages by itself.
     fn rejection_reason(&self, hello: &Hello) -> Option<String> {
         let is_for_this_node = hello.from.is_some()
             && hello.to == self.node
@@ -93,9 +98,11 @@ impl Link {
 }
 
 impl IncomingConnection<'_> {
-    /// Reads requests from another node, and writes the responses of the handlers that have `finished`, until the connection fails.
+    /// Reads requests from another node, and writes the responses of the handlers that have
+    /// `finished`, until the connection fails.
     ///
-    /// If no response is ready soon after bytes have arrived, it sends a keepalive frame. So the peer does not take this node for dead.
+    /// If no response is ready soon after bytes have arrived, it sends a keepalive frame. So the
+    /// peer does not take this node for dead.
     async fn serve(
         &mut self,
         mut finished: mpsc::UnboundedReceiver<FinishedRequest>,
@@ -139,7 +146,8 @@ impl IncomingConnection<'_> {
         }
     }
 
-    /// Acts on the frames that have arrived from the other node: starts requests, cancels them, and passes signals (messages without a response) to their readers.
+    /// Acts on the frames that have arrived from the other node: starts requests, cancels them, and
+    /// passes signals (messages without a response) to their readers.
     fn process_frames(&mut self) -> io::Result<()> {
         let mut readers = BTreeMap::<MessageKind, Option<SignalReader>>::new();
         while let Some(frame) = self.socket.input.take_frame()? {
@@ -168,7 +176,9 @@ impl IncomingConnection<'_> {
         Ok(())
     }
 
-    /// Decodes a request from another node, and calls its handler. Returns the handler's future and the request's `Validity`: its deadline, and its sender's epoch, which ends when that node is fenced.
+    /// Decodes a request from another node, and calls its handler. Returns the handler's future and
+    /// the request's `Validity`: its deadline, and its sender's epoch, which ends when that node is
+    /// fenced.
     ///
     /// Rejects the request if its deadline has passed, or if it is a write without a current epoch.
     fn start_request(
@@ -196,7 +206,8 @@ impl IncomingConnection<'_> {
         ))
     }
 
-    /// Runs a request's handler in a task of its own, until it finishes, its deadline passes, or its sender is fenced. The outcome goes to the connection's loop.
+    /// Runs a request's handler in a task of its own, until it finishes, its deadline passes, or
+    /// its sender is fenced. The outcome goes to the connection's loop.
     fn spawn_handler(&mut self, id: RequestId, future: HandlerFuture, validity: Validity) {
         let link = self.link.clone();
         let finished_sender = self.finished_sender.clone();
@@ -218,7 +229,8 @@ impl IncomingConnection<'_> {
         }
     }
 
-    /// Queues a frame for the other node, with a reading of this node's clock. The peer converts its deadlines with that.
+    /// Queues a frame for the other node, with a reading of this node's clock. The peer converts
+    /// its deadlines with that.
     fn queue_frame(
         &mut self,
         event: AcceptorEvent,

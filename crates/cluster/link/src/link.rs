@@ -57,7 +57,9 @@ enum UntypedResponse {
 }
 
 impl UntypedResponse {
-    /// Converts the response to the type that request `R` expects: a local one by a downcast, one from another node by decoding. If that fails, the handler has still run, so the outcome is unknown.
+    /// Converts the response to the type that request `R` expects: a local one by a downcast, one
+    /// from another node by decoding. If that fails, the handler has still run, so the outcome is
+    /// unknown.
     fn into_typed<R: Request>(self) -> Result<R::Response, CallError> {
         let response = match self {
             UntypedResponse::Local(response) => (response as Box<dyn Any>)
@@ -71,7 +73,8 @@ impl UntypedResponse {
 }
 
 impl Link {
-    /// Creates this node's end of the RPC between nodes. It serves nothing yet, and connects to a node on the first call.
+    /// Creates this node's end of the RPC between nodes. It serves nothing yet, and connects to a
+    /// node on the first call.
     #[must_use]
     pub fn new(
         env: Env,
@@ -90,7 +93,9 @@ impl Link {
         })
     }
 
-    /// Registers `handler` for a type of request from the cluster's nodes, for as long as `server` exists. The handler also gets the request's deadline and sender epoch. The link may drop its future at any `await`.
+    /// Registers `handler` for a type of request from the cluster's nodes, for as long as `server`
+    /// exists. The handler also gets the request's deadline and sender epoch. The link may drop its
+    /// future at any `await`.
     pub fn serve<S, R, F>(
         &self,
         server: &Arc<S>,
@@ -103,7 +108,8 @@ impl Link {
         self.handlers.add_handler(server, handler);
     }
 
-    /// Receives the signals (messages without a response) with this [`Signal::NAME`]. `new_reader` makes a reader for those that arrive together from a node.
+    /// Receives the signals (messages without a response) with this [`Signal::NAME`]. `new_reader`
+    /// makes a reader for those that arrive together from a node.
     pub fn receive_signals(
         &self,
         name: &str,
@@ -158,7 +164,8 @@ impl Link {
         self.call_with(to, request, self.validity(timeout)).await
     }
 
-    /// Sends a request to a node, once, and waits for the response until the deadline in `validity`. After a timeout, the request may have taken effect.
+    /// Sends a request to a node, once, and waits for the response until the deadline in
+    /// `validity`. After a timeout, the request may have taken effect.
     pub async fn call_with<R: Request>(
         &self,
         to: NodeId,
@@ -169,7 +176,9 @@ impl Link {
         outcome.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
-    /// Sends a request to a node and waits for the response, for a caller that has a timer of its own. The receiver enforces the deadline in `validity`, but this future may wait beyond it. Dropping it cancels the request.
+    /// Sends a request to a node and waits for the response, for a caller that has a timer of its
+    /// own. The receiver enforces the deadline in `validity`, but this future may wait beyond it.
+    /// Dropping it cancels the request.
     pub async fn send<R: Request>(
         &self,
         to: NodeId,
@@ -189,7 +198,9 @@ impl Link {
             .into_typed::<R>()
     }
 
-    /// Sends a request over the connection to node `to`, or runs its handler directly if that is this node. Fails first if its deadline has passed, or if it is a write and this node has been fenced.
+    /// Sends a request over the connection to node `to`, or runs its handler directly if that is
+    /// this node. Fails first if its deadline has passed, or if it is a write and this node has
+    /// been fenced.
     async fn send_untyped(
         &self,
         to: NodeId,
@@ -218,7 +229,8 @@ impl Link {
         }
     }
 
-    /// Runs a handler's `future`, and checks the request's deadline and sender epoch before each poll. The process may have been frozen between any two of them.
+    /// Runs a handler's `future`, and checks the request's deadline and sender epoch before each
+    /// poll. The process may have been frozen between any two of them.
     pub(crate) fn run_while_valid(
         &self,
         mut future: HandlerFuture,
@@ -230,7 +242,8 @@ impl Link {
         })
     }
 
-    /// Sends a request to whichever node listens at `address`, and waits for the response. The connection serves only this call.
+    /// Sends a request to whichever node listens at `address`, and waits for the response. The
+    /// connection serves only this call.
     pub async fn call_address<R: Request>(
         &self,
         address: &str,
@@ -257,7 +270,9 @@ impl Link {
         UntypedResponse::Encoded(bytes).into_typed::<R>()
     }
 
-    /// Queues a signal (a message without a response) for the node `to`, unless more than `backlog_max` bytes of signals would then wait for it. Returns how many bytes wait, or `None` if the signal is dropped.
+    /// Queues a signal (a message without a response) for the node `to`, unless more than
+    /// `backlog_max` bytes of signals would then wait for it. Returns how many bytes wait, or
+    /// `None` if the signal is dropped.
     pub fn send_signal<S: Signal>(
         &self,
         to: NodeId,
@@ -280,7 +295,8 @@ impl Link {
         }
     }
 
-    /// Closes the connection to `node` for a traffic class, because a request may have been lost on it. Its calls fail, and the next call opens another one.
+    /// Closes the connection to `node` for a traffic class, because a request may have been lost on
+    /// it. Its calls fail, and the next call opens another one.
     pub fn disconnect(&self, node: NodeId, class: TrafficClass) {
         let connection = self
             .outgoing
@@ -320,7 +336,8 @@ impl Link {
         }
     }
 
-    /// The open connection to a node for a traffic class, or a new one that connects in the background. Fails if the node has no known address, or if this node is stopping.
+    /// The open connection to a node for a traffic class, or a new one that connects in the
+    /// background. Fails if the node has no known address, or if this node is stopping.
     fn get_or_connect(&self, route: Route) -> Result<Arc<OutgoingConnection>, FailureCause> {
         let find_open = |connections: &BTreeMap<Route, Arc<OutgoingConnection>>| {
             connections

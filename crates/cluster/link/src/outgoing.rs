@@ -101,7 +101,8 @@ struct CancelOnDrop<'a> {
 }
 
 impl Drop for CancelOnDrop<'_> {
-    /// Forgets the caller, and tells the other node to cancel the request if it was sent. One that is still queued is skipped later.
+    /// Forgets the caller, and tells the other node to cancel the request if it was sent. One that
+    /// is still queued is skipped later.
     fn drop(&mut self) {
         let mut state = self.connection.state.lock();
         if state
@@ -128,7 +129,8 @@ impl OutgoingConnection {
         }
     }
 
-    /// Queues a request for the other node, and waits for its encoded response. While the queue is full, the caller waits for space.
+    /// Queues a request for the other node, and waits for its encoded response. While the queue is
+    /// full, the caller waits for space.
     pub(crate) async fn call(&self, request: &dyn AnyRequest, validity: Validity) -> Outcome {
         let mut payload = encode(request)?;
         // A request that is larger than the queue takes all of its space.
@@ -138,7 +140,8 @@ impl OutgoingConnection {
         let space = if let Ok(space) = self.free_bytes.clone().try_acquire_many_owned(len) {
             space
         } else {
-            // No memory budget covers the encoded copy, so drop it during the wait, and encode the request again.
+            // No memory budget covers the encoded copy, so drop it during the wait, and encode the
+            // request again.
             drop(payload);
             let space = self.free_bytes.clone().acquire_many_owned(len).await;
             payload = encode(request)?;
@@ -182,7 +185,9 @@ impl OutgoingConnection {
             .unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
-    /// Queues a signal (a message without a response), unless the connection is closed, or more than `backlog_max` bytes of signals would then wait. Returns how many bytes wait, or `None` if the signal is dropped.
+    /// Queues a signal (a message without a response), unless the connection is closed, or more
+    /// than `backlog_max` bytes of signals would then wait. Returns how many bytes wait, or `None`
+    /// if the signal is dropped.
     pub(crate) fn queue_signal(
         &self,
         kind: MessageKind,
@@ -212,7 +217,8 @@ impl OutgoingConnection {
         }
     }
 
-    /// Fails all calls with `cause`, and ends the connection's task. The outcome is unknown for the requests that were sent.
+    /// Fails all calls with `cause`, and ends the connection's task. The outcome is unknown for the
+    /// requests that were sent.
     pub(crate) fn close(&self, cause: &FailureCause) {
         let mut state = self.state.lock();
         if state.close_cause.is_some() {
@@ -261,7 +267,8 @@ impl OutgoingConnection {
         }
     }
 
-    /// Opens a stream to the other node and sends `hello`. The error tells a node that is down from one that is unreachable or too old.
+    /// Opens a stream to the other node and sends `hello`. The error tells a node that is down from
+    /// one that is unreachable or too old.
     async fn dial(&self, env: &Env, hello: &Hello) -> Result<Stream, FailureCause> {
         let address = &self.address;
         let opening = client::open_node_stream(&env.net, address, CLIENT_ID, hello.encode());
@@ -273,7 +280,8 @@ impl OutgoingConnection {
                 kind: ErrorKind::ConnectionRefused,
                 ..
             } => FailureCause::NoListener(error.to_string()),
-            // Release 1.0.0 and older ones respond with this error to any message that they do not know.
+            // Release 1.0.0 and older ones respond with this error to any message that they do not
+            // know.
             _ if error.code() == Some(ErrorCode::InvalidRequest) => {
                 FailureCause::OldRelease(address.clone())
             }
@@ -281,7 +289,8 @@ impl OutgoingConnection {
         })
     }
 
-    /// Writes the queued frames and reads responses, until the socket fails, or the other node has sent nothing for `silence_timeout` after a write.
+    /// Writes the queued frames and reads responses, until the socket fails, or the other node has
+    /// sent nothing for `silence_timeout` after a write.
     async fn exchange(
         &self,
         stream: &mut Stream,
@@ -289,7 +298,8 @@ impl OutgoingConnection {
     ) -> io::Result<std::convert::Infallible> {
         let mut socket = Socket::new(stream);
         let mut clock_offset = ClockOffset::default();
-        // When the oldest write was made that the other node has not reacted to. The first one is the connection's `Hello`.
+        // When the oldest write was made that the other node has not reacted to. The first one is
+        // the connection's `Hello`.
         let mut unanswered_since = Some(Deadline::after(Duration::ZERO));
         let mut timer = Timer::at(Deadline::after(silence_timeout));
 
@@ -328,7 +338,9 @@ impl OutgoingConnection {
         tokio::task::yield_now().await;
     }
 
-    /// Moves queued frames to the socket's write buffer until that is full, and converts each request's deadline to the other node's clock. Returns whether the socket has anything to write.
+    /// Moves queued frames to the socket's write buffer until that is full, and converts each
+    /// request's deadline to the other node's clock. Returns whether the socket has anything to
+    /// write.
     fn fill_socket(&self, socket: &mut Socket<'_>, clock_offset: ClockOffset) -> io::Result<bool> {
         // A deadline needs a reading of the other node's clock, which its first frame brings.
         let Some(offset_ms) = clock_offset.to_peer_clock(0) else {
@@ -369,7 +381,8 @@ impl OutgoingConnection {
         Ok(!socket.is_flushed())
     }
 
-    /// Takes the next frame from the queue, and records a request as sent at `now_ms`. Skips the requests whose callers have left.
+    /// Takes the next frame from the queue, and records a request as sent at `now_ms`. Skips the
+    /// requests whose callers have left.
     fn next_to_send(&self, now_ms: i64) -> Option<QueuedFrame> {
         let mut state = self.state.lock();
         loop {
@@ -386,7 +399,8 @@ impl OutgoingConnection {
         }
     }
 
-    /// Passes the responses that have arrived to their callers. Each frame has a reading of the other node's clock, which refines `clock_offset`.
+    /// Passes the responses that have arrived to their callers. Each frame has a reading of the
+    /// other node's clock, which refines `clock_offset`.
     fn process_responses(
         &self,
         socket: &mut Socket<'_>,

@@ -48,7 +48,8 @@ impl FrameReader {
         }
     }
 
-    /// Reads from the stream once, after reserving buffer space for the rest of the next frame. The caller has taken all complete frames.
+    /// Reads from the stream once, after reserving buffer space for the rest of the next frame. The
+    /// caller has taken all complete frames.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -65,7 +66,8 @@ impl FrameReader {
         }
     }
 
-    /// Removes the next frame from the buffer, and returns it without its length prefix. `None` until all of it has arrived. Fails if it declares more than `len_max` bytes.
+    /// Removes the next frame from the buffer, and returns it without its length prefix. `None`
+    /// until all of it has arrived. Fails if it declares more than `len_max` bytes.
     pub fn take_frame(&mut self) -> io::Result<Option<Bytes>> {
         let Some(len) = self.next_len() else {
             return Ok(None);
@@ -80,7 +82,8 @@ impl FrameReader {
         self.buffer.advance(LEN_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.buffer.is_empty() && self.buffer.capacity() > 8 * READ_BYTES_MIN.max(len) {
-            // The buffer is many times larger than needed, so free the capacity that an earlier, large frame has left.
+            // The buffer is many times larger than needed, so free the capacity that an earlier,
+            // large frame has left.
             self.buffer = BytesMut::new();
         }
         Ok(Some(frame))
@@ -128,7 +131,8 @@ impl Socket<'_> {
         self.output.len() < WRITE_BYTES
     }
 
-    /// Adds a frame to the next write: a length prefix, `head`, and whatever `write_payload` appends.
+    /// Adds a frame to the next write: a length prefix, `head`, and whatever `write_payload`
+    /// appends.
     pub(crate) fn push_frame(
         &mut self,
         head: &impl Serialize,
@@ -144,7 +148,8 @@ impl Socket<'_> {
         Ok(())
     }
 
-    /// Writes the buffered frames and reads at the same time. Is ready once bytes have arrived, or all frames are written.
+    /// Writes the buffered frames and reads at the same time. Is ready once bytes have arrived, or
+    /// all frames are written.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<SocketProgress>> {
         let has_flushed = !self.is_flushed() && self.poll_flush(context)?.is_ready();
         // Read in every call, so that steady writes do not starve reading.

@@ -69,7 +69,8 @@ impl NodeEpoch {
         self.has_ended
     }
 
-    /// Whether a write of this epoch may take effect. `latest_known` is the sender's epoch in the receiver's metadata, which may be behind.
+    /// Whether a write of this epoch may take effect. `latest_known` is the sender's epoch in the
+    /// receiver's metadata, which may be behind.
     #[must_use]
     pub fn is_current(self, latest_known: NodeEpoch) -> bool {
         !self.has_ended && self >= latest_known
@@ -100,7 +101,8 @@ impl Validity {
         }
     }
 
-    /// Fails once the request may no longer take effect, because its sender has been fenced or its deadline has passed. `epoch_of` returns a node's epoch in the metadata.
+    /// Fails once the request may no longer take effect, because its sender has been fenced or its
+    /// deadline has passed. `epoch_of` returns a node's epoch in the metadata.
     pub fn check(&self, epoch_of: impl FnOnce(NodeId) -> NodeEpoch) -> Result<(), Rejection> {
         // A simulation can switch these checks off.
         if env::scheduler::accepts_late_requests() {

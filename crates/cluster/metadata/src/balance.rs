@@ -1,10 +1,11 @@
 //! Plans moves: a pure function from the image and the use of the disks to a list of moves.
 //!
-//! One function covers a node that joins, leaves, stays dead or fills up. [`required_moves`] plans the moves that must happen, and
-//! [`load_balancing`] those that even out the load of the nodes. Both work on a [`model`] in which earlier moves count as done.
+//! One function covers a node that joins, leaves, stays dead or fills up. [`required_moves`] plans
+//! the moves that must happen, and [`load_balancing`] those that even out the load of the nodes.
+//! Both work on a [`model`] in which earlier moves count as done.
 //!
-//! Invariants: no move puts replicas on fewer racks if another choice exists, and while the sizes stay the same, repeated
-//! plans come to an end. `docs/design/balance.md` has the reasons.
+//! Invariants: no move puts replicas on fewer racks if another choice exists, and while the sizes
+//! stay the same, repeated plans come to an end. `docs/design/balance.md` has the reasons.
 
 pub(crate) mod input;
 mod load_balancing;
@@ -17,7 +18,8 @@ use self::model::ClusterModel;
 pub use self::moves::{Plan, RunningMove};
 use crate::image::Image;
 
-/// Plans up to `moves_max` replica reassignments, the most urgent first: cancellations, replacements on leaving or dead brokers, relief of full disks, and then load balancing.
+/// Plans up to `moves_max` replica reassignments, the most urgent first: cancellations,
+/// replacements on leaving or dead brokers, relief of full disks, and then load balancing.
 #[must_use]
 pub fn plan(image: &Image, input: &BalancerInput<'_>, moves_max: usize) -> Plan {
     let mut model = ClusterModel::new(image, input, moves_max);

@@ -1,6 +1,7 @@
 //! Reasons for the controller to reject an item of an operation.
 //!
-//! Nothing was written for a rejected item. The messages follow Kafka's, because administrators and tools know them. Front ends map the variant to an error code and never parse the message.
+//! Nothing was written for a rejected item. The messages follow Kafka's, because administrators and
+//! tools know them. Front ends map the variant to an error code and never parse the message.
 
 use serde::{Deserialize, Serialize};
 

@@ -56,7 +56,8 @@ use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 use crate::safety::Identity;
 
-/// Decides a controller `operation` against `image`. Returns the metadata records to commit and the outcome for the caller; a dry run returns no records.
+/// Decides a controller `operation` against `image`. Returns the metadata records to commit and the
+/// outcome for the caller; a dry run returns no records.
 ///
 /// `random` supplies topic ids and the broker at which replica placement starts.
 #[must_use]
@@ -284,7 +285,8 @@ pub fn decide(
         } => {
             Outcome::Noted(
                 checks::check_broker_epoch(image, *node, *broker_epoch).map(|_| {
-                    // A partition in a later epoch has another leader, which the follower judges again.
+                    // A partition in a later epoch has another leader, which the follower judges
+                    // again.
                     draft.decide_each_in_context(partitions, |view, partition| {
                         elections::depose_leader(view, *node, *partition)
                             .map(|records| (records, ()))
@@ -389,7 +391,8 @@ pub fn decide(
     (records, outcome)
 }
 
-/// Whether a config change may touch `min.insync.replicas`. A full replacement always may; a group has no such setting.
+/// Whether a config change may touch `min.insync.replicas`. A full replacement always may; a group
+/// has no such setting.
 fn may_lower_min_isr(alteration: &ConfigAlteration) -> bool {
     let touches_setting = match &alteration.change {
         crate::operation::ConfigChange::Incremental(edits) => {
@@ -401,9 +404,11 @@ fn may_lower_min_isr(alteration: &ConfigAlteration) -> bool {
     touches_setting && !matches!(alteration.resource, ConfigResource::Group(_))
 }
 
-/// Records that every replica of a partition has the committed `offset`, so that compaction may remove tombstones below it.
+/// Records that every replica of a partition has the committed `offset`, so that compaction may
+/// remove tombstones below it.
 ///
-/// Does nothing unless all replicas are in sync, because only then have they all passed it. `is_injected` is false outside tests, which use it to plant bugs.
+/// Does nothing unless all replicas are in sync, because only then have they all passed it.
+/// `is_injected` is false outside tests, which use it to plant bugs.
 fn record_replicated_offset(
     view: DecisionContext<'_>,
     (partition_at_epoch, offset): &(PartitionAtEpoch, i64),
@@ -419,7 +424,8 @@ fn record_replicated_offset(
     ))
 }
 
-/// The first records of a new cluster: its id, a random identity, its metadata version level and its features. Empty if the cluster has an id already.
+/// The first records of a new cluster: its id, a random identity, its metadata version level and
+/// its features. Empty if the cluster has an id already.
 fn bootstrap_records(
     image: &Image,
     cluster_id: &str,

@@ -1,7 +1,7 @@
 //! The features of a cluster and their levels (KIP-584).
 //!
-//! A feature is at its highest level unless an operator has set another one. So a cluster that an earlier
-//! release founded needs no step to get a new feature.
+//! A feature is at its highest level unless an operator has set another one. So a cluster that an
+//! earlier release founded needs no step to get a new feature.
 
 use std::ops::RangeInclusive;
 
@@ -73,7 +73,8 @@ impl Feature {
             .map_or(highest, |level| (*level).clamp(lowest, highest))
     }
 
-    /// Validates an `UpdateFeatures` request. Returns whether it changes the level, or why it is rejected. Unknown features are at level 0.
+    /// Validates an `UpdateFeatures` request. Returns whether it changes the level, or why it is
+    /// rejected. Unknown features are at level 0.
     pub fn check_update(
         image: &Image,
         name: &str,

@@ -7,8 +7,8 @@
 //! - `topics` and `names` hold the same topics.
 //! - The partitions of a topic are numbered from 0 without gaps. Each has at least one replica. Its
 //!   ISR is a subset of the replicas, and its leader, when there is one, is alive and in the ISR.
-//! - The ISR is empty only if all of its members lost their data, or the cluster was recovered. Then an
-//!   eligible replica leads, or an unclean election chooses one.
+//! - The ISR is empty only if all of its members lost their data, or the cluster was recovered.
+//!   Then an eligible replica leads, or an unclean election chooses one.
 //! - `version` is the log index of the last replayed entry and never decreases.
 
 pub(crate) mod broker;
@@ -45,7 +45,8 @@ pub struct Image {
     pub(crate) identity: Option<Identity>,
     /// `None` in the metadata of the first releases.
     pub(crate) level: Option<Level>,
-    /// The shared settings with which each node last started, and those that the cluster has agreed on.
+    /// The shared settings with which each node last started, and those that the cluster has agreed
+    /// on.
     pub(crate) start_settings: Arc<BTreeMap<NodeId, SharedValues>>,
     pub(crate) agreed_settings: Arc<SharedValues>,
     /// The topics that were deleted last, the oldest first.
@@ -94,7 +95,8 @@ impl Image {
         self.cluster_id.as_deref().unwrap_or_default()
     }
 
-    /// The cluster's identity; `None` before the cluster is founded, and in metadata of the first release.
+    /// The cluster's identity; `None` before the cluster is founded, and in metadata of the first
+    /// release.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
@@ -118,7 +120,8 @@ impl Image {
         reservations.map(|(other, _)| *other).collect()
     }
 
-    /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
+    /// Whether an earlier topic had this name. The image knows the last
+    /// [`crate::limits::DELETED_TOPICS_MAX`] names.
     #[must_use]
     pub fn had_topic(&self, name: &str) -> bool {
         self.deleted_names
@@ -242,7 +245,8 @@ impl Image {
         &self.catalog
     }
 
-    /// The id of the key prefix under which the bucket has this cluster's objects, once a node has claimed one.
+    /// The id of the key prefix under which the bucket has this cluster's objects, once a node has
+    /// claimed one.
     #[must_use]
     pub fn bucket_prefix(&self) -> Option<Uuid> {
         self.bucket_prefix

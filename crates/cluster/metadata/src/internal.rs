@@ -1,7 +1,7 @@
 //! The internal topics, each with the settings that its state needs.
 //!
-//! The controller gives each new topic its settings, refuses to change them, and refuses to delete the topic while
-//! it holds state. Front ends refuse to write to one or to trim it.
+//! The controller gives each new topic its settings, refuses to change them, and refuses to delete
+//! the topic while it holds state. Front ends refuse to write to one or to trim it.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ pub struct InternalTopic {
 
 const FSYNC_DURABILITY: Setting = ("durability", "fsync");
 const COMPACTED: Setting = ("cleanup.policy", "compact");
-/// Unclean elections are off. No internal topic may switch them on for itself. The two topics that do not list this setting
-/// follow the broker's default, as in Kafka.
+/// Unclean elections are off. No internal topic may switch them on for itself. The two topics that
+/// do not list this setting follow the broker's default, as in Kafka.
 const NO_UNCLEAN_ELECTION: Setting = ("unclean.leader.election.enable", "false");
 const PRODUCER_COMPRESSION: Setting = ("compression.type", "producer");
 /// A record can hold messages of the largest size, or the state of a long queue.
@@ -123,7 +123,8 @@ impl InternalTopic {
         INTERNAL_TOPICS.iter().find(|topic| topic.name == name)
     }
 
-    /// The definition of an internal topic. A topic that a user created under an earlier release has none, whatever its name.
+    /// The definition of an internal topic. A topic that a user created under an earlier release
+    /// has none, whatever its name.
     pub(crate) fn of(topic: &TopicImage) -> Option<&'static InternalTopic> {
         if topic.internal {
             InternalTopic::from_name(&topic.name)
@@ -139,7 +140,8 @@ impl InternalTopic {
             .chain([FSYNC_DURABILITY])
     }
 
-    /// Completes the `settings` of a new topic: adds the usual values where none is set, and enforces the fixed ones.
+    /// Completes the `settings` of a new topic: adds the usual values where none is set, and
+    /// enforces the fixed ones.
     pub fn apply_defaults(&self, settings: &mut Overrides) {
         for (key, value) in self.default_settings {
             settings
@@ -149,7 +151,8 @@ impl InternalTopic {
         self.enforce_fixed_settings(settings);
     }
 
-    /// Overwrites `settings` with the fixed values of this topic, and switches unclean elections off if they are set at all.
+    /// Overwrites `settings` with the fixed values of this topic, and switches unclean elections
+    /// off if they are set at all.
     pub(crate) fn enforce_fixed_settings(&self, settings: &mut Overrides) {
         let election_setting = settings
             .contains_key(NO_UNCLEAN_ELECTION.0)
@@ -158,7 +161,8 @@ impl InternalTopic {
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
 
-    /// Rejects a config change that alters or removes a fixed setting of this internal topic. With `may_omit`, a setting that `after` lacks counts as unchanged.
+    /// Rejects a config change that alters or removes a fixed setting of this internal topic. With
+    /// `may_omit`, a setting that `after` lacks counts as unchanged.
     pub(crate) fn check_config_change(
         &self,
         before: &Overrides,
@@ -189,7 +193,9 @@ impl InternalTopic {
     }
 }
 
-/// Rejects the deletion of an internal topic, because it holds state. There are two exceptions. The topic with the states of actors may go once no service has actors (`Mode::Keyed`). The topic of user notifications may go once no application is left.
+/// Rejects the deletion of an internal topic, because it holds state. There are two exceptions. The
+/// topic with the states of actors may go once no service has actors (`Mode::Keyed`). The topic of
+/// user notifications may go once no application is left.
 pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), ControllerError> {
     let reason = match &*topic.name {
         ACTORS_TOPIC => {

@@ -42,7 +42,8 @@ impl Latencies {
         }
     }
 
-    /// The symptoms whose latencies reach their limits. A limit of zero is switched off. Likely causes come before their effects.
+    /// The symptoms whose latencies reach their limits. A limit of zero is switched off. Likely
+    /// causes come before their effects.
     pub fn symptoms(self, limits: Latencies) -> impl Iterator<Item = Symptom> {
         [
             Symptom::HungDisk,

@@ -31,7 +31,8 @@ pub(crate) fn unrecorded_level(image: &Image) -> Level {
     }
 }
 
-/// The records that upgrade the metadata of an old release to [`Level::OLDEST`], the lowest metadata version that this release serves. Empty if the cluster has it.
+/// The records that upgrade the metadata of an old release to [`Level::OLDEST`], the lowest
+/// metadata version that this release serves. Empty if the cluster has it.
 pub(crate) fn upgrade_records(image: &Image, random: &dyn Random) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     if image.level() < IDENTITY_LEVEL {

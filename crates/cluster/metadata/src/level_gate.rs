@@ -23,7 +23,8 @@ impl Image {
             .unwrap_or_else(|| crate::legacy::unrecorded_level(self))
     }
 
-    /// The metadata version level that `records` need, if the cluster is below it and they do not raise it. `None` means that all nodes can read them.
+    /// The metadata version level that `records` need, if the cluster is below it and they do not
+    /// raise it. `None` means that all nodes can read them.
     pub(crate) fn missing_level(&self, records: &[MetadataRecord]) -> Option<Level> {
         let new_levels = records.iter().filter_map(|record| match record {
             MetadataRecord::Level(level) => Some(*level),

@@ -23,7 +23,8 @@ pub struct MirrorScope<'a> {
 }
 
 impl<'a> MirrorScope<'a> {
-    /// Sorts this cluster's topics into those mirrored from the cluster with the id `source`, internal ones, and all others. ACLs copied from that cluster may cover only the first kind.
+    /// Sorts this cluster's topics into those mirrored from the cluster with the id `source`,
+    /// internal ones, and all others. ACLs copied from that cluster may cover only the first kind.
     #[must_use]
     pub fn new(image: &'a Image, source: &str) -> MirrorScope<'a> {
         let is_of_source = |topic: &TopicImage| {
@@ -38,7 +39,8 @@ impl<'a> MirrorScope<'a> {
         for topic in image.topics() {
             if is_of_source(topic) {
                 scope.mirrored.insert(&topic.name);
-                // If this topic holds dead letters, the deny ACLs of the topics that they came from apply to it too.
+                // If this topic holds dead letters, the deny ACLs of the topics that they came from
+                // apply to it too.
                 scope
                     .sources
                     .extend(image.policy().acls().copy_sources().sources_of(&topic.name));
@@ -51,7 +53,9 @@ impl<'a> MirrorScope<'a> {
         scope
     }
 
-    /// Narrows ACLs that a mirror copies from another cluster. Each ACL that covers a local topic, or that `is_too_wide`, is replaced with one literal ACL for each topic of the source that it covers.
+    /// Narrows ACLs that a mirror copies from another cluster. Each ACL that covers a local topic,
+    /// or that `is_too_wide`, is replaced with one literal ACL for each topic of the source that it
+    /// covers.
     #[must_use]
     pub fn narrow_acls(
         &self,
@@ -72,7 +76,9 @@ impl<'a> MirrorScope<'a> {
             }
 
             let mut literals = self.literal_acls_of(acl);
-            // A literal ACL must not allow more than the wildcard did. For a user with deny ACLs, `*` excludes retry and trace topics, because they hold copies of other topics' records.
+            // A literal ACL must not allow more than the wildcard did. For a user with deny ACLs,
+            // `*` excludes retry and trace topics, because they hold copies of other topics'
+            // records.
             let may_be_denied = is_everybody_denied
                 || denied_principals.contains(&*acl.principal)
                 || (acl.principal == principal_of(WILDCARD) && !denied_principals.is_empty());
@@ -83,7 +89,8 @@ impl<'a> MirrorScope<'a> {
             }
             narrowed.extend(literals);
 
-            // A denial of `*` also covers exchanges, schemas and other resources that are no topics. Keep that part.
+            // A denial of `*` also covers exchanges, schemas and other resources that are no
+            // topics. Keep that part.
             if !acl.allows && is_wildcard(acl) {
                 narrowed.extend(non_topic_denials(acl));
             }
@@ -105,9 +112,11 @@ impl<'a> MirrorScope<'a> {
             .any(|topic| acl.covers(topic))
     }
 
-    /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it covers.
+    /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it
+    /// covers.
     ///
-    /// A deny ACL is also expanded for `sources`, the topics whose dead letters are in mirrored topics, because their denials apply to those dead letters.
+    /// A deny ACL is also expanded for `sources`, the topics whose dead letters are in mirrored
+    /// topics, because their denials apply to those dead letters.
     fn literal_acls_of(&self, acl: &Acl) -> Vec<Acl> {
         // The names are sorted, so those with the ACL's prefix are consecutive.
         let start = if is_wildcard(acl) {
@@ -145,8 +154,8 @@ fn is_wildcard(acl: &Acl) -> bool {
     acl.name == WILDCARD && !acl.is_prefix
 }
 
-/// A denial of `*` also covers exchanges, schemas, applications and NATS subjects. Other ACLs of the
-/// source may allow those, so that part has to stay.
+/// A denial of `*` also covers exchanges, schemas, applications and NATS subjects. Other ACLs of
+/// the source may allow those, so that part has to stay.
 fn non_topic_denials(denial: &Acl) -> impl Iterator<Item = Acl> {
     let others = Acl {
         is_prefix: true,

@@ -1,4 +1,5 @@
-//! What the metadata knows of mirrors: what each copies, and how far each partition is on its way to promotion.
+//! What the metadata knows of mirrors: what each copies, and how far each partition is on its way
+//! to promotion.
 //!
 //! Addresses and credentials are not here. docs/design/mirrors.md has the reasons.
 //!
@@ -30,7 +31,8 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Whether `walser backup restore` fills its topics. It then has no source, and `cluster_id` has the options of that command.
+    /// Whether `walser backup restore` fills its topics. It then has no source, and `cluster_id`
+    /// has the options of that command.
     #[must_use]
     pub fn is_restore(&self) -> bool {
         self.source.is_empty()
@@ -84,7 +86,8 @@ pub enum MirrorStage {
     Copying,
     /// It asks its source for nothing.
     Paused,
-    /// Each partition is sealed once it has all records of the source. The promotion can still be cancelled.
+    /// Each partition is sealed once it has all records of the source. The promotion can still be
+    /// cancelled.
     Promoting,
     /// Each partition ends where it is, and then takes writes.
     Opening,
@@ -99,15 +102,16 @@ pub struct MirroredTopic {
     pub mirror: String,
     /// Its id at the source. Nil if that has no ids.
     pub source_id: Uuid,
-    /// Its settings at the source, when they were last read. Only changes are copied, so an operator can set other values here.
+    /// Its settings at the source, when they were last read. Only changes are copied, so an
+    /// operator can set other values here.
     pub settings: BTreeMap<String, String>,
     /// The keys of `settings` that are not applied here until an operator acts.
     pub pending_keys: BTreeSet<String>,
 }
 
 impl MirroredTopic {
-    /// Whether the source's topic with this name and the id `id` is the one that was copied, and not a later one of the same
-    /// name.
+    /// Whether the source's topic with this name and the id `id` is the one that was copied, and
+    /// not a later one of the same name.
     #[must_use]
     pub fn is_copy_of(&self, id: Uuid) -> bool {
         self.source_id.is_nil() || self.source_id == id
@@ -121,8 +125,8 @@ pub struct MirroredPartition {
     pub phase: MirrorPhase,
     /// The offset at which the copy has begun. A leader whose log ends earlier continues there.
     pub start: i64,
-    /// The copy has all records that the source had at this time. It is updated regularly only for compacted topics, and once
-    /// when a log is emptied.
+    /// The copy has all records that the source had at this time. It is updated regularly only for
+    /// compacted topics, and once when a log is emptied.
     pub synced_ms: i64,
     /// The leader epoch in which `synced_ms` was set. A later loss of records makes that time void.
     pub synced_epoch: i32,
@@ -135,9 +139,11 @@ pub struct MirroredPartition {
 pub enum MirrorPhase {
     /// It follows its source.
     Copying,
-    /// It follows its source, and an operator has accepted the gap where the source has deleted the next records.
+    /// It follows its source, and an operator has accepted the gap where the source has deleted the
+    /// next records.
     Skipping,
-    /// Its leader quarantines the records from this offset on. The partition then follows its former mirror.
+    /// Its leader quarantines the records from this offset on. The partition then follows its
+    /// former mirror.
     Cutting(i64),
     /// It no longer fits its source, for this reason.
     Stopped(String),
@@ -178,8 +184,8 @@ pub enum MirrorOperation {
 /// A change of a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MirrorChange {
-    /// Creates the mirror. The listed topics of this cluster were copied to its source and promoted there, and follow it from now
-    /// on.
+    /// Creates the mirror. The listed topics of this cluster were copied to its source and promoted
+    /// there, and follow it from now on.
     Create(Box<Mirror>, Vec<Reversal>),
     /// Changes what the mirror copies.
     SetSelection(Choice),
@@ -192,14 +198,15 @@ pub enum MirrorChange {
     },
     /// It enters this stage.
     EnterStage(MirrorStage),
-    /// Ends the wait of a promotion, so that the partitions open for writes. Refused unless all are still sealed in these leader
-    /// epochs.
+    /// Ends the wait of a promotion, so that the partitions open for writes. Refused unless all are
+    /// still sealed in these leader epochs.
     OpenForWrites(Vec<PartitionAtEpoch>),
     /// Deletes the mirror. Its topics stay.
     Delete,
     /// It creates a topic, or adds partitions to it.
     AdoptTopic(Box<Adoption>),
-    /// Records a topic's settings at the source, and the keys among them that wait for an operator. The others have been applied.
+    /// Records a topic's settings at the source, and the keys among them that wait for an operator.
+    /// The others have been applied.
     SetTopicSettings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
     /// Makes the copied ACLs equal to these, which the source has.
     SetAcls(BTreeSet<Acl>),
@@ -242,8 +249,8 @@ pub enum MirrorStep {
     Truncated(i64),
     /// See [`MirrorPhase::Stopped`].
     Stop(String),
-    /// Seals the partition. The fields are the offset up to which all in-sync replicas have its records, the source's log end
-    /// offset, and an upper bound of the source's leader epoch.
+    /// Seals the partition. The fields are the offset up to which all in-sync replicas have its
+    /// records, the source's log end offset, and an upper bound of the source's leader epoch.
     Seal(i64, i64, i32),
     /// It copies again, because the source has grown or a recovery has lost records.
     Unseal,

@@ -29,9 +29,9 @@ pub enum Placement {
     Spread {
         /// The number of partitions.
         partitions: i32,
-        /// The number of replicas per partition. Without [`NewTopic::has_fixed_replication_factor`] it is only a target:
-        /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if the cluster has that many
-        /// brokers. Beyond that number, it gets no more than are alive.
+        /// The number of replicas per partition. Without [`NewTopic::has_fixed_replication_factor`]
+        /// it is only a target: the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if the
+        /// cluster has that many brokers. Beyond that number, it gets no more than are alive.
         replication_factor: i16,
     },
     /// Explicit replica lists by partition number.

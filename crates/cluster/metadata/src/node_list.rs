@@ -1,8 +1,8 @@
 //! An ordered list of nodes, such as the replicas or the in-sync replicas of a partition.
 //!
 //! The image and every partition record hold two such lists per partition, and most are short. Up
-//! to [`INLINE_CAPACITY`] nodes are stored inline, which takes no more space than a `Vec` and avoids an
-//! allocation. It serializes like a `Vec<NodeId>`.
+//! to [`INLINE_CAPACITY`] nodes are stored inline, which takes no more space than a `Vec` and
+//! avoids an allocation. It serializes like a `Vec<NodeId>`.
 
 use std::fmt;
 use std::ops::Deref;

@@ -84,8 +84,9 @@ pub enum Operation {
         directories: Vec<Directory>,
         /// Log directories that kept their id but lost their content.
         replaced_directories: Vec<Uuid>,
-        /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that registers fenced loses its
-        /// leaderships and leaves the in-sync sets. A cluster of one registers unfenced and keeps them.
+        /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that
+        /// registers fenced loses its leaderships and leaves the in-sync sets. A cluster of one
+        /// registers unfenced and keeps them.
         fenced: bool,
     },
     /// Fence a broker that is lost, which takes away its leaderships and ends its epoch.
@@ -139,13 +140,14 @@ pub enum Operation {
     ElectLeaders {
         /// The partitions; `None` means all that need an election.
         partitions: Option<Vec<(TopicId, i32)>>,
-        /// `false` elects the preferred leader. `true` gives a partition without a leader a live replica that
-        /// has all committed records. `ForceLeaders` elects others.
+        /// `false` elects the preferred leader. `true` gives a partition without a leader a live
+        /// replica that has all committed records. `ForceLeaders` elects others.
         unclean: bool,
     },
-    /// Do what is due by itself: end moves, add replicas to topics without a fixed replication factor,
-    /// and give leadership back to preferred leaders. Writes nothing if nothing is due. The decision
-    /// depends on the image only, so there is no need to ask again before the image changes.
+    /// Do what is due by itself: end moves, add replicas to topics without a fixed replication
+    /// factor, and give leadership back to preferred leaders. Writes nothing if nothing is due. The
+    /// decision depends on the image only, so there is no need to ask again before the image
+    /// changes.
     Reconcile,
     /// Move partitions to other brokers, or cancel moves.
     Reassign {
@@ -160,7 +162,8 @@ pub enum Operation {
     ChangePolicy(Vec<access::PolicyChange>),
     /// Raise the cluster's version to a level that all nodes know.
     Upgrade(Level),
-    /// Take a node's replicas out of the in-sync and eligible sets, before its new process registers.
+    /// Take a node's replicas out of the in-sync and eligible sets, before its new process
+    /// registers.
     ReportLoss {
         /// The node.
         node: NodeId,
@@ -182,8 +185,9 @@ pub enum Operation {
     BumpLeaderEpoch(PartitionAtEpoch),
     /// Elect replicas that may lack committed records, for partitions without a leader.
     ForceLeaders(Vec<ForcedLeader>),
-    /// Record that all replicas have passed an offset ([`crate::ElectionState::replicated_offset`]). Does nothing for a partition with a
-    /// replica that is not in sync.
+    /// Record that all replicas have passed an offset
+    /// ([`crate::ElectionState::replicated_offset`]). Does nothing for a partition with a replica
+    /// that is not in sync.
     RecordReplicatedOffsets(Vec<(PartitionAtEpoch, i64)>),
     /// Change where replicas and leaders are, or should be.
     ManagePlacement(crate::placement_control::PlacementCommand),
@@ -204,7 +208,8 @@ pub enum Operation {
     AnnounceSettings(NodeId, SharedValues),
     /// Change what is in the bucket.
     Tier(crate::tiers::TierOperation),
-    /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide_topology_request::restoring`]. No other node reads this.
+    /// Give a new cluster of one a part of a backup's metadata, from
+    /// [`crate::decide_topology_request::restoring`]. No other node reads this.
     Restore(Vec<crate::record::MetadataRecord>),
     /// Change a mirror.
     Mirror(crate::mirrors::MirrorOperation),
@@ -252,7 +257,8 @@ pub enum DataLossReport {
         /// Whether the node's own settings make topics relaxed.
         is_relaxed: bool,
     },
-    /// Any replica may lack its last records, because the data directory was copied while it was in use.
+    /// Any replica may lack its last records, because the data directory was copied while it was in
+    /// use.
     CopiedInUse,
     /// The replicas in these log directories lack records, because the directories are old copies.
     Directories(Vec<Uuid>),
@@ -265,14 +271,16 @@ pub enum DataLossReport {
 pub struct ForcedLeader {
     /// The partition as it was when the replicas were asked.
     pub partition: PartitionAtEpoch,
-    /// The replica. `None` begins the partition again on another node, if all its nodes were removed.
+    /// The replica. `None` begins the partition again on another node, if all its nodes were
+    /// removed.
     pub leader: Option<NodeId>,
     /// The end of its log.
     pub log_end: i64,
     /// The newest epoch in the log of any replica. After a recovery, the metadata may not know it.
     pub last_epoch: i32,
-    /// A complete replica whose whole log the leader has. The election is then a clean one.
-    /// `None` also if that replica has crashed, and the second one, which could rule out a rollback, cannot open its log.
+    /// A complete replica whose whole log the leader has. The election is then a clean one. `None`
+    /// also if that replica has crashed, and the second one, which could rule out a rollback,
+    /// cannot open its log.
     pub contains_log_of: Option<NodeId>,
 }
 
@@ -287,8 +295,8 @@ pub struct NewReplicas {
     pub replicas: Option<Vec<NodeId>>,
 }
 
-/// The log directory that has all records of a replica. The epochs make a delayed request void: by then, the
-/// replica may be somewhere else.
+/// The log directory that has all records of a replica. The epochs make a delayed request void: by
+/// then, the replica may be somewhere else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryChange {
     /// The topic.
@@ -436,8 +444,8 @@ pub enum Outcome {
     FeaturesUpdated(BTreeMap<String, Result<(), ControllerError>>),
     /// The result of `AlterPartitions`: the current state of each partition.
     PartitionsAltered(Vec<Result<PartitionImage, ControllerError>>),
-    /// The result of `ElectLeaders` and `ForceLeaders` for each partition. If all were asked for, those
-    /// that needed no election are left out.
+    /// The result of `ElectLeaders` and `ForceLeaders` for each partition. If all were asked for,
+    /// those that needed no election are left out.
     LeadersElected(Vec<(TopicId, i32, Result<(), ControllerError>)>),
     /// The result of `Reconcile`.
     Tended,
@@ -478,7 +486,10 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
-    /// Classifies the operation for the RPC layer between nodes. A `Write` is void once its sender is fenced, and is not retried if its outcome is unknown. An `IdempotentWrite` may be retried. A `Read` or a `Conditional` operation may be retried, and a fenced node may send it.
+    /// Classifies the operation for the RPC layer between nodes. A `Write` is void once its sender
+    /// is fenced, and is not retried if its outcome is unknown. An `IdempotentWrite` may be
+    /// retried. A `Read` or a `Conditional` operation may be retried, and a fenced node may send
+    /// it.
     pub(crate) fn effect(&self) -> link::Effect {
         use crate::placement_control::PlacementCommand;
         use link::Effect;
@@ -513,7 +524,8 @@ impl Operation {
             _ => Effect::Write,
         }
     }
-    /// The operation that makes the bucket of tiered storage read-only. It keeps a copy of a cluster from deleting or replacing the objects of the original.
+    /// The operation that makes the bucket of tiered storage read-only. It keeps a copy of a
+    /// cluster from deleting or replacing the objects of the original.
     #[must_use]
     pub fn protect_bucket() -> Operation {
         let edit = (
@@ -529,7 +541,9 @@ impl Operation {
         }
     }
 
-    /// The operation that records where a node runs, as a broker config. If its data directory `has_moved`, it may be a copy, and the original cluster may still need the objects in tiered storage. So their deletion is paused too.
+    /// The operation that records where a node runs, as a broker config. If its data directory
+    /// `has_moved`, it may be a copy, and the original cluster may still need the objects in tiered
+    /// storage. So their deletion is paused too.
     #[must_use]
     pub fn record_location(node: NodeId, location: String, has_moved: bool) -> Operation {
         let set_config = |resource, key: &str, value| ConfigAlteration {
@@ -550,7 +564,9 @@ impl Operation {
         Operation::AlterConfigs { alterations }
     }
 
-    /// The operation that pauses the deletion of objects in tiered storage, because the bucket has uploads that the metadata does not know. It also records the wall time `found_ms`, so that uploads up to then cause no further pause.
+    /// The operation that pauses the deletion of objects in tiered storage, because the bucket has
+    /// uploads that the metadata does not know. It also records the wall time `found_ms`, so that
+    /// uploads up to then cause no further pause.
     #[must_use]
     pub fn pause_deletions(found_ms: i64) -> Operation {
         let edits = vec![

@@ -5,8 +5,8 @@
 //! every full round, so that the same brokers do not always share partitions. A rack gets a second
 //! replica of a partition only once every rack has one.
 //!
-//! A broker that is down or leaving gets a replica only if there are too few live ones, and never leads. Its
-//! replica catches up once it is back.
+//! A broker that is down or leaving gets a replica only if there are too few live ones, and never
+//! leads. Its replica catches up once it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::ids::NodeId;
 use crate::image::Image;
 use crate::node_list::NodeList;
 
-/// Assigns the replicas of `count` new partitions round-robin and rack-aware, and adds them to `loads`. Each returned list has the leader first.
+/// Assigns the replicas of `count` new partitions round-robin and rack-aware, and adds them to
+/// `loads`. Each returned list has the leader first.
 ///
 /// Brokers that are fenced or leaving get a replica only if there are too few live ones.
 pub(crate) fn assign_replicas(
@@ -94,7 +95,8 @@ pub(crate) fn assign_replicas(
     Ok(assignments)
 }
 
-/// Picks `replica_count` brokers from `order`, the earliest first. A rack is used again only once all `rack_count` racks have been used.
+/// Picks `replica_count` brokers from `order`, the earliest first. A rack is used again only once
+/// all `rack_count` racks have been used.
 fn pick_rack_aware<'a>(
     order: impl Iterator<Item = &'a Candidate<'a>>,
     replica_count: usize,
@@ -139,8 +141,8 @@ pub(crate) fn best_broker_for_replica(
     best.map(|broker| broker.id)
 }
 
-/// How many partitions each broker has, and how many it is the preferred leader of. A list sorted by node, because
-/// there are few brokers and every partition is counted.
+/// How many partitions each broker has, and how many it is the preferred leader of. A list sorted
+/// by node, because there are few brokers and every partition is counted.
 #[derive(Debug, Default)]
 pub(crate) struct BrokerLoads(Vec<BrokerLoad>);
 
@@ -163,8 +165,8 @@ impl BrokerLoads {
         loads
     }
 
-    /// The loads that decide where new partitions go. A single broker gets all of them, so nothing is
-    /// counted.
+    /// The loads that decide where new partitions go. A single broker gets all of them, so nothing
+    /// is counted.
     pub(crate) fn for_placement(image: &Image) -> BrokerLoads {
         if image.brokers().nth(1).is_some() {
             BrokerLoads::of(image)

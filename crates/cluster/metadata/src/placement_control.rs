@@ -1,4 +1,5 @@
-//! What controls the placement of replicas and leaders: the requests of operators, and the disks that cannot write.
+//! What controls the placement of replicas and leaders: the requests of operators, and the disks
+//! that cannot write.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -53,7 +54,8 @@ pub enum RebalanceTrigger {
 /// The state of the balancer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerState {
-    /// Whether a node has joined or an operator has asked for balancing. Until then, an upgraded cluster keeps its placement.
+    /// Whether a node has joined or an operator has asked for balancing. Until then, an upgraded
+    /// cluster keeps its placement.
     pub is_activated: bool,
     /// Whether it begins no move.
     pub is_paused: bool,
@@ -128,11 +130,14 @@ pub enum PlacementCommand {
 /// What keeps replicas of a node from their work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaProblem {
-    /// These log directories are full or have failed, and no others. Their replicas hand over the leadership.
+    /// These log directories are full or have failed, and no others. Their replicas hand over the
+    /// leadership.
     UnwritableDirectories(Vec<Uuid>),
-    /// These followers cannot store records. They leave the in-sync sets, so that their leaders need not wait.
+    /// These followers cannot store records. They leave the in-sync sets, so that their leaders
+    /// need not wait.
     Stuck(Vec<PartitionAtEpoch>),
-    /// This replica is damaged. It is dropped and added again, so that it copies the partition anew.
+    /// This replica is damaged. It is dropped and added again, so that it copies the partition
+    /// anew.
     Damaged {
         /// The topic.
         topic: TopicId,
@@ -141,7 +146,8 @@ pub enum ReplicaProblem {
         /// A replica that has found no damage in its own log, and its broker epoch.
         intact: (NodeId, i64),
     },
-    /// These replicas have damage that could not be repaired at once, and no others. They hand over the leadership.
+    /// These replicas have damage that could not be repaired at once, and no others. They hand over
+    /// the leadership.
     Unrepaired(Vec<(TopicId, i32)>),
 }
 

@@ -1,8 +1,8 @@
 //! The metadata quorum: commits the records of operations and replays them into the image that
 //! everyone reads.
 //!
-//! This is the only interface to openraft, which nothing outside this module sees. A cluster begins as
-//! one node that leads itself. Others join it, and up to five of them vote.
+//! This is the only interface to openraft, which nothing outside this module sees. A cluster begins
+//! as one node that leads itself. Others join it, and up to five of them vote.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -19,13 +19,14 @@
 //! | `state_machine`, `published`, `types`, `opened` | replay, images, files |
 //!
 //! Invariants:
-//! - [`Quorum::submit`] returns after its records are committed, replayed on this node, and passed to
-//!   observers.
-//! - An operation is carried out twice only if its effect allows that, and never after its validity.
+//! - [`Quorum::submit`] returns after its records are committed, replayed on this node, and passed
+//!   to observers.
+//! - An operation is carried out twice only if its effect allows that, and never after its
+//!   validity.
 //! - Records are replayed only on the image they were decided against.
 //! - Observers receive every change, in order.
-//! - Nothing is written after a failed write. The quorum then stays out of service on this node until it
-//!   is restarted.
+//! - Nothing is written after a failed write. The quorum then stays out of service on this node
+//!   until it is restarted.
 //!
 //! Lock order: no lock is taken while holding another, with one exception. The lock on the snapshot
 //! files is held during work on them, and that on the newest snapshot's metadata may be taken under
@@ -146,8 +147,8 @@ impl std::fmt::Debug for Quorum {
 }
 
 impl Quorum {
-    /// Opens the quorum and waits until it is ready: [`Quorum::open`], then [`Quorum::ready`]. Only for a
-    /// node that is alone. Others must answer messages in between.
+    /// Opens the quorum and waits until it is ready: [`Quorum::open`], then [`Quorum::ready`]. Only
+    /// for a node that is alone. Others must answer messages in between.
     pub fn start(
         env: Env,
         dir: PathBuf,
@@ -161,14 +162,16 @@ impl Quorum {
         })
     }
 
-    /// Whether `dir` holds no entry, so that the node has to find or found its cluster. Changes nothing.
+    /// Whether `dir` holds no entry, so that the node has to find or found its cluster. Changes
+    /// nothing.
     #[must_use]
     pub fn is_empty(env: &Env, dir: &std::path::Path) -> bool {
         crate::files::recovery::is_empty(&*env.disk, dir)
     }
 
-    /// Opens or creates the files in `dir`. From now on the node can answer others ([`Quorum::link`]),
-    /// and must do so to become ready, unless it is alone. The image is as old as the files.
+    /// Opens or creates the files in `dir`. From now on the node can answer others
+    /// ([`Quorum::link`]), and must do so to become ready, unless it is alone. The image is as old
+    /// as the files.
     ///
     /// The caller must hold the lock on the log directory: two processes that write to the same
     /// `dir` destroy it.
@@ -181,13 +184,15 @@ impl Quorum {
         Box::pin(Quorum::open_unboxed(env, dir, node, config))
     }
 
-    /// Waits until the image is up to date and the cluster has an id. A node of a larger cluster waits for a
-    /// leader however long that takes. After an error, the quorum has stopped.
+    /// Waits until the image is up to date and the cluster has an id. A node of a larger cluster
+    /// waits for a leader however long that takes. After an error, the quorum has stopped.
     pub fn ready(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
         Box::pin(self.become_ready())
     }
 
-    /// What the data directory may have lost since the node last ran; `None` after a clean shutdown. The node has to report that before it registers. `is_relaxed` says whether its topics by default acknowledge records before they sync them.
+    /// What the data directory may have lost since the node last ran; `None` after a clean
+    /// shutdown. The node has to report that before it registers. `is_relaxed` says whether its
+    /// topics by default acknowledge records before they sync them.
     ///
     /// From this call on, the node halts if its directory turns out to be an old copy.
     #[must_use]
@@ -208,9 +213,11 @@ impl Quorum {
         }
     }
 
-    /// Marks the data directory as trusted, so that the node may vote in the Raft quorum. Call it once the node has reported any data loss and has registered.
+    /// Marks the data directory as trusted, so that the node may vote in the Raft quorum. Call it
+    /// once the node has reported any data loss and has registered.
     ///
-    /// In a cluster of several nodes, this raises the directory's incarnation, a counter that exposes old copies of it.
+    /// In a cluster of several nodes, this raises the directory's incarnation, a counter that
+    /// exposes old copies of it.
     pub async fn confirm_data_directory(&self) -> Result<(), QuorumError> {
         let data_dir = &self.inner.node.data_dir;
         data_dir.record_registration();
@@ -220,7 +227,8 @@ impl Quorum {
         }
 
         match data_dir.confirm(Confirmation::Registration).await {
-            // Only creating the incarnation file needs disk space. A node with an intact directory has to start on a full disk too.
+            // Only creating the incarnation file needs disk space. A node with an intact directory
+            // has to start on a full disk too.
             Err(error)
                 if crate::files::error::is_disk_full(&error)
                     && data_dir.trust() == DirectoryTrust::Whole =>
@@ -240,7 +248,8 @@ impl Quorum {
         self.inner.node.data_dir.incarnation_state().directories
     }
 
-    /// Stores durably the broker epoch in which each log directory was last used. [`Quorum::directory_epochs`] returns them.
+    /// Stores durably the broker epoch in which each log directory was last used.
+    /// [`Quorum::directory_epochs`] returns them.
     pub async fn save_directory_epochs(
         &self,
         epochs: BTreeMap<Uuid, i64>,
@@ -258,12 +267,14 @@ impl Quorum {
         })
     }
 
-    /// Notes that the node has stored records, so that earlier copies of its data directory soon count as old.
+    /// Notes that the node has stored records, so that earlier copies of its data directory soon
+    /// count as old.
     pub fn record_progress(&self) {
         self.inner.node.data_dir.record_progress();
     }
 
-    /// Waits until the node has to stop because going on could lose or falsify records, and returns why. The node responds to no other node from then on.
+    /// Waits until the node has to stop because going on could lose or falsify records, and returns
+    /// why. The node responds to no other node from then on.
     pub async fn halted(&self) -> QuorumError {
         let data_dir = &self.inner.node.data_dir;
         let reason = data_dir
@@ -273,7 +284,8 @@ impl Quorum {
             .await
             .ok()
             .and_then(|reason| reason.clone());
-        // Write the directory's state unchanged, so that the next process knows it. If this fails, the other nodes tell that process again.
+        // Write the directory's state unchanged, so that the next process knows it. If this fails,
+        // the other nodes tell that process again.
         let _ = data_dir.save(|_| {}).await;
         QuorumError::Halted {
             reason: reason.unwrap_or_default(),
@@ -302,8 +314,8 @@ impl Quorum {
     /// Decides an operation against the newest image and returns its outcome after the records are
     /// committed and replayed on this node. Refused items are part of the outcome, not an error.
     ///
-    /// If another node leads the quorum, it decides. If there is no leader, waits for one for up to ten
-    /// seconds.
+    /// If another node leads the quorum, it decides. If there is no leader, waits for one for up to
+    /// ten seconds.
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         self.inner.node.submit(operation).await
     }
@@ -320,8 +332,8 @@ impl Quorum {
         self.inner.node.is_alone.load(Ordering::Acquire)
     }
 
-    /// Whether this node has lost contact to a leader that a majority follows. Others may have taken over
-    /// its partitions then, so it must accept no writes. Costs a look at the clock.
+    /// Whether this node has lost contact to a leader that a majority follows. Others may have
+    /// taken over its partitions then, so it must accept no writes. Costs a look at the clock.
     #[must_use]
     pub fn has_lost_contact(&self) -> bool {
         self.inner.node.contact.is_lost() || self.has_halted()
@@ -345,7 +357,8 @@ impl Quorum {
         self.time_uncertainty_ms() > 0
     }
 
-    /// While the clocks are in dispute, how much later the cluster's time may turn out to be. 0 otherwise.
+    /// While the clocks are in dispute, how much later the cluster's time may turn out to be. 0
+    /// otherwise.
     #[must_use]
     pub fn time_uncertainty_ms(&self) -> i64 {
         self.inner.node.clock.uncertainty_ms()
@@ -375,14 +388,16 @@ impl Quorum {
         self.inner.node.published.observe(observer)
     }
 
-    /// Completes all submitted operations, tells the other nodes, and stops. After it returns, the quorum
-    /// no longer touches the disk, and another process may use the directory. Acknowledged operations are
-    /// durable even without a shutdown.
+    /// Completes all submitted operations, tells the other nodes, and stops. After it returns, the
+    /// quorum no longer touches the disk, and another process may use the directory. Acknowledged
+    /// operations are durable even without a shutdown.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.shut_down())
     }
 
-    /// Stops the controller, Raft and the writer thread, in this order. A member of a larger cluster records the clean shutdown in its data directory, and tells the other nodes. A second call does nothing.
+    /// Stops the controller, Raft and the writer thread, in this order. A member of a larger
+    /// cluster records the clean shutdown in its data directory, and tells the other nodes. A
+    /// second call does nothing.
     async fn shut_down(&self) {
         let Some(running) = self.inner.running.lock().take() else {
             return;
@@ -404,7 +419,8 @@ impl Quorum {
 
         if !self.is_alone() {
             let data_dir = &node.data_dir;
-            // Raising the incarnation, which exposes old copies of the directory, is only allowed once the directory is trusted. Otherwise its state is written unchanged.
+            // Raising the incarnation, which exposes old copies of the directory, is only allowed
+            // once the directory is trusted. Otherwise its state is written unchanged.
             let saved = if data_dir.is_confirmed() {
                 data_dir.bump_incarnation(DirectoryUse::Closed).await
             } else {
@@ -430,7 +446,8 @@ impl Quorum {
         node.published.close();
     }
 
-    /// Tells the other nodes that this one stops, so that they need not wait for a timeout. Failures are ignored.
+    /// Tells the other nodes that this one stops, so that they need not wait for a timeout.
+    /// Failures are ignored.
     async fn announce_shutdown(&self) {
         let mut requests = env::JoinSet::new();
         for other in self.inner.node.other_nodes() {
@@ -445,7 +462,8 @@ impl Quorum {
 }
 
 impl Drop for Inner {
-    /// Aborts the tasks. They hold their own references to the node, so they would keep the quorum running.
+    /// Aborts the tasks. They hold their own references to the node, so they would keep the quorum
+    /// running.
     fn drop(&mut self) {
         if let Some(running) = self.running.lock().take() {
             self.node.peers.link.close();
@@ -456,7 +474,8 @@ impl Drop for Inner {
 }
 
 impl Quorum {
-    /// Whether the clients of this node should look for another one: it has been cut off for long, or by a hung disk.
+    /// Whether the clients of this node should look for another one: it has been cut off for long,
+    /// or by a hung disk.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.inner.node.contact.is_lost()
@@ -464,8 +483,8 @@ impl Quorum {
                 || self.is_cut_off_by_hung_disk())
     }
 
-    /// Registers the channel with the metadata version that this node's partitions have applied. A node that was cut off counts
-    /// as cut off until that version includes what it has missed.
+    /// Registers the channel with the metadata version that this node's partitions have applied. A
+    /// node that was cut off counts as cut off until that version includes what it has missed.
     pub fn track_applied_version(&self, applied: watch::Receiver<u64>) {
         let _ = self.inner.node.contact.applied_version.set(applied);
     }

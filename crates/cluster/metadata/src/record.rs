@@ -163,7 +163,8 @@ pub enum MetadataRecord {
         /// The topic.
         topic: TopicId,
     },
-    /// A move of a partition began, got another target, or ended. It comes with a change of the partition.
+    /// A move of a partition began, got another target, or ended. It comes with a change of the
+    /// partition.
     Reassignment {
         /// The topic.
         topic: TopicId,
@@ -174,7 +175,8 @@ pub enum MetadataRecord {
     },
     /// A user, an ACL, a quota or a delegation token changed.
     Policy(Box<access::PolicyChange>),
-    /// The cluster has this identity. This kind and all later ones are written only when all nodes know them.
+    /// The cluster has this identity. This kind and all later ones are written only when all nodes
+    /// know them.
     Identity(Identity),
     /// What protects a partition's records. It comes after a change of the partition.
     Safety {
@@ -326,7 +328,8 @@ pub enum MetadataRecord {
         /// A random number of its holder, and its end in milliseconds since 1970. `None` ends it.
         holder_and_end: Option<(u64, i64)>,
     },
-    /// A node was told that it may stop. Until it is back, or the time is over, no other node counts on it.
+    /// A node was told that it may stop. Until it is back, or the time is over, no other node
+    /// counts on it.
     StopReserved {
         /// The node.
         node: NodeId,
@@ -360,7 +363,8 @@ pub enum RecordError {
 }
 
 impl MetadataRecord {
-    /// Whether a single-node cluster writes this record again at every start. Losing it does no harm, so on a full disk its write may be deferred.
+    /// Whether a single-node cluster writes this record again at every start. Losing it does no
+    /// harm, so on a full disk its write may be deferred.
     pub(crate) fn is_rewritten_on_start(&self) -> bool {
         match self {
             MetadataRecord::PartitionChange { .. }
@@ -414,7 +418,9 @@ impl MetadataRecord {
         }
     }
 
-    /// Whether the record may lead to free disk space: it deletes a topic, may shorten a retention, lets records move to tiered storage, or erases a user's data. Such records may use the space that is reserved for a full disk.
+    /// Whether the record may lead to free disk space: it deletes a topic, may shorten a retention,
+    /// lets records move to tiered storage, or erases a user's data. Such records may use the space
+    /// that is reserved for a full disk.
     pub(crate) fn may_free_space(&self) -> bool {
         if let MetadataRecord::Catalog(change) = self {
             return matches!(
@@ -537,7 +543,8 @@ pub(crate) mod epoch_numbers {
 }
 
 impl ElectionState {
-    /// The metadata records that turn a partition's election state `before` into this one: one for the epochs with possible data loss and one for all other fields, each only if it differs.
+    /// The metadata records that turn a partition's election state `before` into this one: one for
+    /// the epochs with possible data loss and one for all other fields, each only if it differs.
     pub(crate) fn change_records(
         &self,
         before: &ElectionState,

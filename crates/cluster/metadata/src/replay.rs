@@ -88,7 +88,8 @@ impl Image {
         }
     }
 
-    /// Applies one record in place, and notes what it changes in `touched`. The error says why the record does not fit.
+    /// Applies one record in place, and notes what it changes in `touched`. The error says why the
+    /// record does not fit.
     fn replay(
         &mut self,
         record: &MetadataRecord,
@@ -489,7 +490,8 @@ impl Image {
         };
     }
 
-    /// Replaces a node's damaged replicas, sorted for binary search. An empty list removes its entry.
+    /// Replaces a node's damaged replicas, sorted for binary search. An empty list removes its
+    /// entry.
     fn set_damaged_replicas(
         &mut self,
         node: NodeId,
@@ -514,7 +516,8 @@ impl Image {
         };
     }
 
-    /// Adds a topic's name to the bounded list of recently deleted ones. Leaves out the topics of exclusive AMQP queues, whose many random names would push the others out.
+    /// Adds a topic's name to the bounded list of recently deleted ones. Leaves out the topics of
+    /// exclusive AMQP queues, whose many random names would push the others out.
     fn remember_deleted_name(&mut self, topic: &TopicImage) {
         let is_exclusive = self
             .topology
@@ -527,7 +530,8 @@ impl Image {
 
         let names = Arc::make_mut(&mut self.deleted_names);
         names.retain(|name| *name != topic.name);
-        // The time at which a topic's offsets were reused is dropped with its name, unless the topic exists again.
+        // The time at which a topic's offsets were reused is dropped with its name, unless the
+        // topic exists again.
         if names.len() >= DELETED_TOPICS_MAX
             && let Some(forgotten) = names.pop_front()
             && self.topic_ids.get(&*forgotten).is_none()

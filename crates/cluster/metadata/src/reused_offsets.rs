@@ -18,7 +18,8 @@ impl Image {
     }
 }
 
-/// The records to append to a controller decision, one for each topic whose offsets may now be used again for other records: after its deletion, a loss of records, or the promotion of its mirror.
+/// The records to append to a controller decision, one for each topic whose offsets may now be used
+/// again for other records: after its deletion, a loss of records, or the promotion of its mirror.
 ///
 /// Record ids derive from offsets, so leaders use the recorded time to keep them apart.
 pub(crate) fn offset_reuse_records(

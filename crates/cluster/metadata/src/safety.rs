@@ -1,5 +1,5 @@
-//! What the metadata knows beyond leaders and in-sync sets, so that no operation loses a record: the identity of the
-//! cluster, and for each partition who else is complete.
+//! What the metadata knows beyond leaders and in-sync sets, so that no operation loses a record:
+//! the identity of the cluster, and for each partition who else is complete.
 
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -28,10 +28,11 @@ pub struct Recovery {
 /// What protects the committed records of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectionState {
-    /// Replicas outside the ISR that hold all committed records, and so may lead (KIP-966). The leader commits nothing
-    /// while there are any.
+    /// Replicas outside the ISR that hold all committed records, and so may lead (KIP-966). The
+    /// leader commits nothing while there are any.
     pub eligible: NodeList,
-    /// Whether the next election compares the logs: a complete replica has crashed, or none is left after a recovery.
+    /// Whether the next election compares the logs: a complete replica has crashed, or none is left
+    /// after a recovery.
     pub needs_log_comparison: bool,
     pub(crate) unclean_epoch: i32,
     pub(crate) replicated_offset: i64,
@@ -41,9 +42,10 @@ pub struct ElectionState {
     pub(crate) losses: LossEpochs,
 }
 
-/// The first and the last leader epoch whose log may lack records that consumers had seen: after an unclean election, or after a
-/// crash of the last complete replica of a relaxed topic, or when a crashed replica has waited in vain for a second one. Both are
-/// 0 if there was none since the cluster began to record them.
+/// The first and the last leader epoch whose log may lack records that consumers had seen: after an
+/// unclean election, or after a crash of the last complete replica of a relaxed topic, or when a
+/// crashed replica has waited in vain for a second one. Both are 0 if there was none since the
+/// cluster began to record them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossEpochs {
     first: i32,
@@ -61,14 +63,15 @@ impl LossEpochs {
 }
 
 impl ElectionState {
-    /// The last epoch of the [`LossEpochs`]. A stored offset from an earlier epoch is valid only up to the end of that epoch.
+    /// The last epoch of the [`LossEpochs`]. A stored offset from an earlier epoch is valid only up
+    /// to the end of that epoch.
     #[must_use]
     pub fn last_loss_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.losses.last)
     }
 
-    /// Whether a log may have been truncated after `epoch`. This also covers elections that a release without [`LossEpochs`] has
-    /// recorded.
+    /// Whether a log may have been truncated after `epoch`. This also covers elections that a
+    /// release without [`LossEpochs`] has recorded.
     #[must_use]
     pub fn may_be_truncated_after(&self, epoch: LeaderEpoch) -> bool {
         self.unclean_epoch
@@ -77,29 +80,30 @@ impl ElectionState {
             > epoch.0
     }
 
-    /// The leader epoch to assume for a stored offset that has none; `None` if it needs no check. From the first loss on, all
-    /// offsets are stored with an epoch, so one without is older than that loss.
+    /// The leader epoch to assume for a stored offset that has none; `None` if it needs no check.
+    /// From the first loss on, all offsets are stored with an epoch, so one without is older than
+    /// that loss.
     #[must_use]
     pub fn assumed_offset_epoch(&self) -> Option<LeaderEpoch> {
         (self.losses.first > 0).then(|| LeaderEpoch(self.losses.first - 1))
     }
 
-    /// The newest epoch that began with an unclean election; 0 if none did. Followers discard records of earlier epochs that
-    /// their leader lacks.
+    /// The newest epoch that began with an unclean election; 0 if none did. Followers discard
+    /// records of earlier epochs that their leader lacks.
     #[must_use]
     pub fn unclean_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.unclean_epoch)
     }
 
-    /// The newest epoch that began by comparing logs after a crash; 0 if none did. A replica that did not take part quarantines
-    /// the records that it has to truncate.
+    /// The newest epoch that began by comparing logs after a crash; 0 if none did. A replica that
+    /// did not take part quarantines the records that it has to truncate.
     #[must_use]
     pub fn log_comparison_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.log_comparison_epoch)
     }
 
-    /// All replicas have passed this offset, so compaction may remove tombstones and markers below it. A replica
-    /// that ends earlier may have missed them.
+    /// All replicas have passed this offset, so compaction may remove tombstones and markers below
+    /// it. A replica that ends earlier may have missed them.
     #[must_use]
     pub fn replicated_offset(&self) -> Offset {
         Offset(self.replicated_offset)

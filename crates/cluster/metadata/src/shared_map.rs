@@ -55,7 +55,8 @@ impl<K, V> SharedMap<K, V> {
             .map(|(key, value)| (key, value))
     }
 
-    /// Iterates from the first key for which `is_before` is false. `is_before` must be true for a prefix of the sorted keys.
+    /// Iterates from the first key for which `is_before` is false. `is_before` must be true for a
+    /// prefix of the sorted keys.
     pub(crate) fn iter_from<'a>(
         &'a self,
         is_before: &dyn Fn(&K) -> bool,
@@ -115,7 +116,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         chunk.get_mut(index).map(|(_, value)| value)
     }
 
-    /// Inserts a value, and returns the one that it replaces. Of the chunks that clones share, only the changed one is copied.
+    /// Inserts a value, and returns the one that it replaces. Of the chunks that clones share, only
+    /// the changed one is copied.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let chunk_index = self.chunk_of(&key);
         let chunks = Arc::make_mut(&mut self.chunks);

@@ -1,13 +1,15 @@
-//! The broker settings that have one value for the whole cluster, because they decide what is retained or where a message goes.
+//! The broker settings that have one value for the whole cluster, because they decide what is
+//! retained or where a message goes.
 //!
-//! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. If that
-//! retains less data, the last of them must have changed its own. Where a cluster has none yet, the value that retains most wins.
+//! Each node announces its start settings. The *agreed* value changes when all nodes have announced
+//! the same new one. If that retains less data, the last of them must have changed its own. Where a
+//! cluster has none yet, the value that retains most wins.
 //!
-//! Omitting a setting destroys nothing: a default never replaces a value that retains more, and start settings never take a topic
-//! away from MQTT.
+//! Omitting a setting destroys nothing: a default never replaces a value that retains more, and
+//! start settings never take a topic away from MQTT.
 //!
-//! A change at run time for all brokers comes before the agreed value. A change for single brokers counts if all have it, or if
-//! it retains more.
+//! A change at run time for all brokers comes before the agreed value. A change for single brokers
+//! counts if all have it, or if it retains more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -59,17 +61,20 @@ pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
     ("unclean.leader.election.enable", SafestValue::Word("false")),
 ];
 
-/// Under this key, an announcement lists the settings for which the node was given no value, with commas between them.
+/// Under this key, an announcement lists the settings for which the node was given no value, with
+/// commas between them.
 pub const OMITTED_SETTINGS_KEY: &str = "left.out";
 
 impl SafestValue {
-    /// Chooses, among the brokers' differing `values` of a config, the one that retains the most data. `None` if there is no value.
+    /// Chooses, among the brokers' differing `values` of a config, the one that retains the most
+    /// data. `None` if there is no value.
     #[must_use]
     pub fn choose<'a>(self, values: &[&'a str]) -> Option<&'a str> {
         let all = || values.iter().copied();
         match self {
             _ if all().all(|value| Some(value) == all().next()) => all().next(),
-            // Only `min.insync.replicas` can be empty. It then means 1 or 2, so it ranks between them.
+            // Only `min.insync.replicas` can be empty. It then means 1 or 2, so it ranks between
+            // them.
             SafestValue::Highest => all().max_by_key(|value| match value.parse::<i64>() {
                 // A negative number means no limit, so it ranks highest.
                 Ok(number) => (number < 0, number, false),
@@ -107,7 +112,8 @@ impl Image {
         self.shared_setting_among(key, |_| true)
     }
 
-    /// The value that a cluster-wide setting would have if `node` were given `value`. Among all brokers' values, the one that retains the most data counts.
+    /// The value that a cluster-wide setting would have if `node` were given `value`. Among all
+    /// brokers' values, the one that retains the most data counts.
     ///
     /// `None` if `key` is no cluster-wide setting, or until the brokers have agreed on a value.
     #[must_use]
@@ -127,7 +133,9 @@ impl Image {
         safest.choose(&Vec::from_iter(values.chain([value])))
     }
 
-    /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the cluster. Each has its dynamic override, or else the value that all have agreed on. The one that retains the most data counts.
+    /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the
+    /// cluster. Each has its dynamic override, or else the value that all have agreed on. The one
+    /// that retains the most data counts.
     fn shared_setting_among(
         &self,
         key: &str,
@@ -141,7 +149,8 @@ impl Image {
         ))
     }
 
-    /// For each setting that has one value for the whole cluster, the nodes whose own configuration differs from it. Settings without such nodes are left out.
+    /// For each setting that has one value for the whole cluster, the nodes whose own configuration
+    /// differs from it. Settings without such nodes are left out.
     #[must_use]
     pub fn differing_settings(&self) -> BTreeMap<&'static str, Vec<NodeId>> {
         let differing = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
@@ -177,9 +186,11 @@ impl Image {
     }
 }
 
-/// The records for a node's announcement of the cluster-wide settings that it started with: those settings, and any newly agreed values.
+/// The records for a node's announcement of the cluster-wide settings that it started with: those
+/// settings, and any newly agreed values.
 ///
-/// A value is agreed once all nodes have announced it, unless it could lose data without an operator having meant that. The first agreed value is the one that retains the most data.
+/// A value is agreed once all nodes have announced it, unless it could lose data without an
+/// operator having meant that. The first agreed value is the one that retains the most data.
 pub(crate) fn announce_settings(
     image: &Image,
     node: NodeId,
@@ -211,7 +222,8 @@ pub(crate) fn announce_settings(
             continue;
         };
         let is_agreed = agreed.get(key).is_none_or(|old| {
-            // A node that has always differed may be the last one left, after a removal or a recovery.
+            // A node that has always differed may be the last one left, after a removal or a
+            // recovery.
             let is_edited = image
                 .start_setting(node, key)
                 .is_some_and(|before| before != safest_value);
@@ -252,13 +264,15 @@ fn has_item(list: &str, item: &str) -> bool {
     list.split(',').any(|entry| entry == item)
 }
 
-/// Whether a new value of a setting ends or renames the mapping of an existing topic to MQTT, which drops its waiting messages.
+/// Whether a new value of a setting ends or renames the mapping of an existing topic to MQTT, which
+/// drops its waiting messages.
 fn unmaps_topic(image: &Image, key: &str, old: &str, new: &str) -> bool {
     let mut topics = unmapped_topics(key, old, new).into_iter();
     topics.any(|topic| image.topic(topic).is_some())
 }
 
-/// The topics that lose their mapping from an MQTT topic prefix when the setting `key` changes from `old` to `new`.
+/// The topics that lose their mapping from an MQTT topic prefix when the setting `key` changes from
+/// `old` to `new`.
 #[must_use]
 pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
     fn prefix_by_topic(rules: &str) -> BTreeMap<&str, &str> {
@@ -290,7 +304,9 @@ pub fn trim_mqtt_prefix(prefix: &str) -> &str {
         .unwrap_or(prefix)
 }
 
-/// The records that keep cluster-wide settings in force when the brokers that do not pass `stays` leave. If a setting's value comes from an override of such a broker, that value becomes the default for all.
+/// The records that keep cluster-wide settings in force when the brokers that do not pass `stays`
+/// leave. If a setting's value comes from an override of such a broker, that value becomes the
+/// default for all.
 pub(crate) fn preserve_shared_settings(
     image: &Image,
     stays: impl Fn(&NodeId) -> bool,

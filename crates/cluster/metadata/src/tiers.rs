@@ -1,8 +1,10 @@
-//! What the metadata knows of records in a bucket: for each partition, the name of one manifest and the offsets that it covers.
+//! What the metadata knows of records in a bucket: for each partition, the name of one manifest and
+//! the offsets that it covers.
 //!
 //! So the image does not grow with the history, and a start does not wait for the bucket.
 //!
-//! Invariants: `start <= end`, and neither goes back within a generation. No replica has deleted a record at or after `end`.
+//! Invariants: `start <= end`, and neither goes back within a generation. No replica has deleted a
+//! record at or after `end`.
 
 use std::sync::Arc;
 
@@ -32,7 +34,8 @@ pub struct RemoteLogRange {
     pub end: i64,
     /// The size of the objects from `start` on.
     pub bytes: u64,
-    /// The time from which the age of the first object counts, and its size. After a trim, this is unknown and `bytes` is too high.
+    /// The time from which the age of the first object counts, and its size. After a trim, this is
+    /// unknown and `bytes` is too high.
     pub oldest: Option<(i64, u64)>,
     /// No record has a later timestamp.
     pub max_timestamp: i64,
@@ -103,7 +106,8 @@ pub struct TierGeneration {
     pub number: u32,
 }
 
-/// An operation on the records in the bucket. The order of the variants is part of the messages between nodes.
+/// An operation on the records in the bucket. The order of the variants is part of the messages
+/// between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TierOperation {
     /// A node has created this key prefix in the bucket. The first claim becomes the cluster's.

@@ -1,7 +1,8 @@
 //! Virtual hosts, exchanges, queues, bindings and policies: the model below AMQP and STOMP.
 //!
-//! The order of fields and variants in these types is part of the metadata format. Arguments are stored as
-//! tables, so a later release can understand more of them. Those of a binding are [normalized](Table::normalized).
+//! The order of fields and variants in these types is part of the metadata format. Arguments are
+//! stored as tables, so a later release can understand more of them. Those of a binding are
+//! [normalized](Table::normalized).
 //!
 //! Invariants:
 //! - both ends of a binding exist, and `by_target` has the same bindings as `bindings`;

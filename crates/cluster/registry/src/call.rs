@@ -20,7 +20,8 @@ pub enum VersionSelector {
 impl FromStr for VersionSelector {
     type Err = SchemaRegistryError;
 
-    /// Parses a version in a URL of Confluent's API: a positive number, or `latest`, for which -1 is an alias.
+    /// Parses a version in a URL of Confluent's API: a positive number, or `latest`, for which -1
+    /// is an alias.
     fn from_str(text: &str) -> Result<VersionSelector, SchemaRegistryError> {
         match text.trim().parse() {
             Ok(-1) => Ok(VersionSelector::Latest),
@@ -80,7 +81,8 @@ pub enum RegistryCall {
         properties: Vec<(String, String)>,
         shown: DeletedFilter,
     },
-    /// Gives a [`crate::CompatibilityResult`] against one version, or against those that `Register` would check.
+    /// Gives a [`crate::CompatibilityResult`] against one version, or against those that `Register`
+    /// would check.
     Check {
         subject: String,
         submission: Submission,
@@ -121,7 +123,8 @@ pub enum RegistryCall {
     Bundle { mark: SchemaId },
     /// Gives the [`crate::SubjectVersionRef`]s of a schema.
     Uses { id: i32, shown: DeletedFilter },
-    /// Reserves all ids up to this one for imports. Returns the id in a list. The REST API does not have this call.
+    /// Reserves all ids up to this one for imports. Returns the id in a list. The REST API does not
+    /// have this call.
     Reserve { id: i32 },
     /// Gives the numbers of the deleted versions.
     DeleteSubject { subject: String, permanent: bool },
@@ -148,7 +151,8 @@ pub enum RegistryCall {
         subject: Option<String>,
         default_to_global: bool,
     },
-    /// Gives the new [`crate::ModeView`]. Without `force`, only a subject or registry without live versions can enter the mode IMPORT.
+    /// Gives the new [`crate::ModeView`]. Without `force`, only a subject or registry without live
+    /// versions can enter the mode IMPORT.
     SetMode {
         subject: Option<String>,
         mode: Mode,

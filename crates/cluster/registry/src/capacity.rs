@@ -1,5 +1,5 @@
-//! The limits of the whole registry. A subject has no owner, so the per-user limit applies to a *scope*: all subjects that one ACL
-//! allows.
+//! The limits of the whole registry. A subject has no owner, so the per-user limit applies to a
+//! *scope*: all subjects that one ACL allows.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
@@ -10,9 +10,11 @@ use crate::state::{ENTRY_BYTES, Registry};
 use crate::stored::{SchemaBody, VersionEntry};
 
 impl Registry {
-    /// Fails if the registry cannot take another version, because of its limit on versions or on bytes.
+    /// Fails if the registry cannot take another version, because of its limit on versions or on
+    /// bytes.
     ///
-    /// Subjects have no owner, so the per-user part of each limit applies to the request's *scope*: all subjects that the same prefixed ACL allows.
+    /// Subjects have no owner, so the per-user part of each limit applies to the request's *scope*:
+    /// all subjects that the same prefixed ACL allows.
     pub(crate) fn require_version_capacity(&self) -> Result<(), SchemaRegistryError> {
         RegistryErrorCode::TOO_LARGE.ensure(
             self.versions_by_schema.len() < VERSIONS_MAX,
@@ -27,7 +29,8 @@ impl Registry {
 
     /// Fails if the registry has reached its limit on bytes.
     ///
-    /// Subjects have no owner, so the per-user part of that limit applies to the request's *scope*: all subjects that the same prefixed ACL allows.
+    /// Subjects have no owner, so the per-user part of that limit applies to the request's *scope*:
+    /// all subjects that the same prefixed ACL allows.
     pub(crate) fn require_memory_capacity(&self) -> Result<(), SchemaRegistryError> {
         RegistryErrorCode::TOO_LARGE.ensure(
             self.bytes < STATE_BYTES_MAX,
@@ -51,7 +54,8 @@ impl Registry {
         })
     }
 
-    /// The memory of the versions, schemas and settings in the current request's scope: the subjects with the prefix that one ACL allows.
+    /// The memory of the versions, schemas and settings in the current request's scope: the
+    /// subjects with the prefix that one ACL allows.
     fn bytes_in_scope(&self) -> usize {
         let Some(prefix) = &self.acl_scope else {
             return 0;

@@ -1,9 +1,11 @@
 //! The schema registry as a state machine, and the calls that it handles.
 //!
-//! It does no I/O, and has no clock. It never parses a schema: the node that takes a call does that, and asks again with a
-//! [`CompatibilityStamp`] once it has compared the schema with earlier versions.
+//! It does no I/O, and has no clock. It never parses a schema: the node that takes a call does
+//! that, and asks again with a [`CompatibilityStamp`] once it has compared the schema with earlier
+//! versions.
 //!
-//! Invariants: an id stands for one schema for ever, also after that is deleted. Every stored schema has all that it refers to.
+//! Invariants: an id stands for one schema for ever, also after that is deleted. Every stored
+//! schema has all that it refers to.
 
 mod call;
 mod capacity;

@@ -59,7 +59,8 @@ impl Registry {
         self.subjects.get(subject)?.get(&version).copied()
     }
 
-    /// The version numbers of a subject. `filter` says whether soft-deleted ones count. Fails if there are none, unless only deleted ones were requested of a subject that exists.
+    /// The version numbers of a subject. `filter` says whether soft-deleted ones count. Fails if
+    /// there are none, unless only deleted ones were requested of a subject that exists.
     pub(crate) fn version_numbers(
         &self,
         subject: &str,
@@ -75,7 +76,8 @@ impl Registry {
         }
     }
 
-    /// Finds a numbered or the latest version of a subject. `filter` says whether soft-deleted versions count.
+    /// Finds a numbered or the latest version of a subject. `filter` says whether soft-deleted
+    /// versions count.
     pub(crate) fn find_version(
         &self,
         subject: &str,
@@ -97,8 +99,8 @@ impl Registry {
         })
     }
 
-    /// Finds the newest version of `subject` whose schema has this digest. Failing that, the newest whose schema has it once its
-    /// references are inlined.
+    /// Finds the newest version of `subject` whose schema has this digest. Failing that, the newest
+    /// whose schema has it once its references are inlined.
     pub(crate) fn find_by_digest(
         &self,
         subject: &str,
@@ -168,7 +170,8 @@ impl Registry {
         body.ok_or_else(|| schema_not_found(SchemaId::Id(id)))
     }
 
-    /// The schema `id` as Confluent's API shows it. Fails if it does not exist, or was deleted permanently.
+    /// The schema `id` as Confluent's API shows it. Fails if it does not exist, or was deleted
+    /// permanently.
     fn definition(&self, id: i32) -> Result<SchemaDefinition, SchemaRegistryError> {
         let body = self.schema_body(id)?;
         Ok(SchemaDefinition {
@@ -212,7 +215,8 @@ impl Registry {
             .take_while(move |subject| subject.starts_with(prefix))
     }
 
-    /// Replies with the subjects that begin with `prefix`. A subject counts as soft-deleted if it has no live version.
+    /// Replies with the subjects that begin with `prefix`. A subject counts as soft-deleted if it
+    /// has no live version.
     pub(crate) fn list_subjects(&self, prefix: &str, filter: DeletedFilter) -> Reply {
         let is_deleted = |name: &str| {
             self.versions(name, DeletedFilter::Live)
@@ -227,7 +231,8 @@ impl Registry {
         )
     }
 
-    /// Lists the versions of all subjects with this prefix, or only the latest of each. The reply has subjects and version numbers, without schemas.
+    /// Lists the versions of all subjects with this prefix, or only the latest of each. The reply
+    /// has subjects and version numbers, without schemas.
     pub(crate) fn list_versions(
         &self,
         prefix: &str,
@@ -250,7 +255,8 @@ impl Registry {
         Reply::Uses(version_refs)
     }
 
-    /// Replies with those of the `requested` versions that still exist, with their schemas. Fails if the response would be too large.
+    /// Replies with those of the `requested` versions that still exist, with their schemas. Fails
+    /// if the response would be too large.
     pub(crate) fn get_versions(
         &self,
         requested: &[SubjectVersionRef],
@@ -310,7 +316,8 @@ impl Registry {
             .map(|(_, id)| *id)
     }
 
-    /// Replies with the ids of the schemas that refer to a version, and have a version that is not soft-deleted.
+    /// Replies with the ids of the schemas that refer to a version, and have a version that is not
+    /// soft-deleted.
     pub(crate) fn live_referrers(
         &self,
         subject: &str,
@@ -341,7 +348,8 @@ impl Registry {
         Reply::Marks(schema_ids.collect())
     }
 
-    /// Replies with the schema that an id or GUID names, with the versions that have it, and optionally with its imports: all schemas that its references lead to.
+    /// Replies with the schema that an id or GUID names, with the versions that have it, and
+    /// optionally with its imports: all schemas that its references lead to.
     pub(crate) fn get_schema(
         &self,
         schema_id: SchemaId,
@@ -350,7 +358,8 @@ impl Registry {
         let id = match schema_id {
             SchemaId::Id(id) => id,
             SchemaId::Guid(guid) => {
-                // An import can bring one schema under several ids, and some may be deleted permanently.
+                // An import can bring one schema under several ids, and some may be deleted
+                // permanently.
                 let mut ids = self
                     .by_guid
                     .range((guid, 0)..=(guid, i32::MAX))
@@ -381,7 +390,8 @@ impl Registry {
         })
     }
 
-    /// Resolves the references of a schema that is submitted to `subject`. Pins each to a version and a schema id, and collects the imports: all schemas that they lead to.
+    /// Resolves the references of a schema that is submitted to `subject`. Pins each to a version
+    /// and a schema id, and collects the imports: all schemas that they lead to.
     pub(crate) fn resolve_references(
         &self,
         subject: &str,
@@ -445,8 +455,8 @@ impl Registry {
             .map(|()| imports)
     }
 
-    /// Adds the schemas that `references` lead to, each after its own imports. The limit on imports also bounds the recursion. As in
-    /// Confluent's registry, the first schema of a name wins.
+    /// Adds the schemas that `references` lead to, each after its own imports. The limit on imports
+    /// also bounds the recursion. As in Confluent's registry, the first schema of a name wins.
     fn collect_imports_into(
         &self,
         references: &[(Reference, i32)],
@@ -476,7 +486,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns the compatibility level of a subject, and the versions that a new one must be compared with, the newest first.
+    /// Returns the compatibility level of a subject, and the versions that a new one must be
+    /// compared with, the newest first.
     pub(crate) fn versions_to_compare(&self, subject: &str) -> (Level, Vec<VersionWithEntry>) {
         let level = self.compatibility_level(subject);
         let count = match level {
@@ -492,9 +503,12 @@ impl Registry {
         (level, intact.take(count).collect())
     }
 
-    /// Replies with the versions that a new schema must be compatible with, each with the schemas that it imports. Those are the version `against`, or else the ones that the subject's compatibility level demands.
+    /// Replies with the versions that a new schema must be compatible with, each with the schemas
+    /// that it imports. Those are the version `against`, or else the ones that the subject's
+    /// compatibility level demands.
     ///
-    /// The reply's `stamp` identifies these versions. The caller sends it with the registration, which writes nothing if they have changed meanwhile.
+    /// The reply's `stamp` identifies these versions. The caller sends it with the registration,
+    /// which writes nothing if they have changed meanwhile.
     pub(crate) fn reply_with_versions_to_compare(
         &self,
         subject: &str,
@@ -541,7 +555,9 @@ impl Registry {
 }
 
 impl Registry {
-    /// Identifies the `versions` that a new schema is compared with, so that a later registration can tell whether the check still applies. With `last_version`, a repeated registration recognizes the version that its first attempt added.
+    /// Identifies the `versions` that a new schema is compared with, so that a later registration
+    /// can tell whether the check still applies. With `last_version`, a repeated registration
+    /// recognizes the version that its first attempt added.
     pub(crate) fn compatibility_stamp(
         &self,
         subject: &str,

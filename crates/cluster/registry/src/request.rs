@@ -1,4 +1,5 @@
-//! The requests that the node which takes a call sends to the registry's leader. That node checks the caller's permissions.
+//! The requests that the node which takes a call sends to the registry's leader. That node checks
+//! the caller's permissions.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,15 +28,16 @@ pub struct SchemaDraft {
     pub version: Option<i32>,
 }
 
-/// Identifies the versions that a schema was compared with. It stays valid across a change of leader, because an id never changes its
-/// meaning.
+/// Identifies the versions that a schema was compared with. It stays valid across a change of
+/// leader, because an id never changes its meaning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompatibilityStamp {
     /// The level.
     pub level: Level,
     /// The ids of the earlier versions.
     pub ids: Vec<i32>,
-    /// The subject's highest version, whether it is deleted or not. By it, a repeated registration recognizes its own version.
+    /// The subject's highest version, whether it is deleted or not. By it, a repeated registration
+    /// recognizes its own version.
     pub last_version: i32,
 }
 
@@ -57,7 +59,8 @@ pub struct ResolvedReferences {
     pub referred: Vec<i32>,
     /// All schemas that the references lead to.
     pub imports: Vec<Import>,
-    /// The id behind each of their names. The first schema of a name wins, so this depends on the order of the references.
+    /// The id behind each of their names. The first schema of a name wins, so this depends on the
+    /// order of the references.
     pub imported: std::collections::BTreeMap<String, i32>,
     /// The subjects of the imports.
     pub subjects: Vec<String>,
@@ -65,7 +68,8 @@ pub struct ResolvedReferences {
     pub normalizes: bool,
 }
 
-/// A request. A repeated deletion may fail, because its first attempt has worked. `None` as a subject is the whole registry.
+/// A request. A repeated deletion may fail, because its first attempt has worked. `None` as a
+/// subject is the whole registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "`Call` explains those that have no comment")]
 pub enum Request {

@@ -50,9 +50,12 @@ pub enum SchemaId {
 }
 
 impl SchemaId {
-    /// Finds the schema id of a record's key or value `bytes`, in Confluent's wire format, and returns it with the payload. The id is in `header`, the value of the record's schema id header, or else at the start of `bytes`. `None` if it is malformed.
+    /// Finds the schema id of a record's key or value `bytes`, in Confluent's wire format, and
+    /// returns it with the payload. The id is in `header`, the value of the record's schema id
+    /// header, or else at the start of `bytes`. `None` if it is malformed.
     ///
-    /// For Protobuf, the id is followed by the indexes that select a message type. Indexes from the header are put before `bytes`, so that the payload always begins with them.
+    /// For Protobuf, the id is followed by the indexes that select a message type. Indexes from the
+    /// header are put before `bytes`, so that the payload always begins with them.
     #[must_use]
     pub fn from_record<'a>(
         bytes: &'a [u8],
@@ -68,7 +71,8 @@ impl SchemaId {
         }
     }
 
-    /// Splits bytes in Confluent's wire format into the schema id and the rest. The magic byte 0 precedes a numeric id, and 1 a GUID.
+    /// Splits bytes in Confluent's wire format into the schema id and the rest. The magic byte 0
+    /// precedes a numeric id, and 1 a GUID.
     #[must_use]
     pub fn split_prefix(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
         match bytes.split_first()? {

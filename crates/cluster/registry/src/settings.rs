@@ -8,7 +8,8 @@ use crate::stored::{Key, Settings, Value};
 use crate::views::{Config, Level, Mode};
 
 impl Registry {
-    /// The settings that a subject has itself, without inherited ones. `None` is the whole registry.
+    /// The settings that a subject has itself, without inherited ones. `None` is the whole
+    /// registry.
     fn explicit_settings(&self, subject: Option<&str>) -> Settings {
         self.settings
             .get(&subject.map(str::to_owned))
@@ -16,7 +17,8 @@ impl Registry {
             .unwrap_or_default()
     }
 
-    /// Stores the settings of a subject or of the registry, if they have changed. Empty settings become a tombstone.
+    /// Stores the settings of a subject or of the registry, if they have changed. Empty settings
+    /// become a tombstone.
     pub(crate) fn store_settings(&mut self, subject: Option<String>, settings: Settings) {
         if self.explicit_settings(subject.as_deref()) != settings {
             let value = (settings != Settings::default()).then_some(Value::Settings(settings));
@@ -31,7 +33,8 @@ impl Registry {
             .unwrap_or_default()
     }
 
-    /// The configuration that applies to a subject, or with `None` to the registry. A subject inherits what it has not set.
+    /// The configuration that applies to a subject, or with `None` to the registry. A subject
+    /// inherits what it has not set.
     pub(crate) fn effective_config(&self, subject: Option<&str>) -> Config {
         let explicit = self.explicit_settings(subject);
         let global = self.explicit_settings(None);
@@ -41,7 +44,8 @@ impl Registry {
         }
     }
 
-    /// The configuration of a subject, or with `None` of the registry. Fails for a subject that has set none itself.
+    /// The configuration of a subject, or with `None` of the registry. Fails for a subject that has
+    /// set none itself.
     pub(crate) fn explicit_config(
         &self,
         subject: Option<&str>,
@@ -63,7 +67,8 @@ impl Registry {
         })
     }
 
-    /// Updates the configuration of a subject, or with `None` of the registry. Fields that `config` leaves out keep their values.
+    /// Updates the configuration of a subject, or with `None` of the registry. Fields that `config`
+    /// leaves out keep their values.
     pub(crate) fn set_config(
         &mut self,
         subject: Option<String>,
@@ -85,7 +90,8 @@ impl Registry {
         Ok(Reply::Config(config))
     }
 
-    /// Removes the configuration of a subject, or with `None` of the registry, and replies with it. The mode stays.
+    /// Removes the configuration of a subject, or with `None` of the registry, and replies with it.
+    /// The mode stays.
     pub(crate) fn delete_config(
         &mut self,
         subject: Option<String>,
@@ -105,7 +111,8 @@ impl Registry {
         Ok(Reply::Config(old))
     }
 
-    /// The mode that applies to a subject: its own, else the registry's. The registry's `READONLY_OVERRIDE` wins over both.
+    /// The mode that applies to a subject: its own, else the registry's. The registry's
+    /// `READONLY_OVERRIDE` wins over both.
     pub(crate) fn effective_mode(&self, subject: Option<&str>) -> Mode {
         match self.explicit_settings(None).mode.unwrap_or_default() {
             Mode::ReadOnlyOverride => Mode::ReadOnlyOverride,
@@ -128,7 +135,8 @@ impl Registry {
         )
     }
 
-    /// The mode of a subject, or with `None` of the registry. Fails for a subject that has set none itself.
+    /// The mode of a subject, or with `None` of the registry. Fails for a subject that has set none
+    /// itself.
     pub(crate) fn explicit_mode(&self, subject: Option<&str>) -> Result<Mode, SchemaRegistryError> {
         match subject {
             Some(name) => self.explicit_settings(subject).mode.ok_or_else(|| {
@@ -140,7 +148,8 @@ impl Registry {
         }
     }
 
-    /// Sets the mode of a subject, or with `None` of the registry. Starting an import where live versions exist needs `force`.
+    /// Sets the mode of a subject, or with `None` of the registry. Starting an import where live
+    /// versions exist needs `force`.
     pub(crate) fn set_mode(
         &mut self,
         subject: Option<String>,
@@ -179,7 +188,8 @@ impl Registry {
         Ok(Reply::Mode(mode))
     }
 
-    /// Removes the mode of a subject, or with `None` of the registry, and replies with it. Fails for a subject that has set none itself.
+    /// Removes the mode of a subject, or with `None` of the registry, and replies with it. Fails
+    /// for a subject that has set none itself.
     pub(crate) fn delete_mode(
         &mut self,
         subject: Option<String>,

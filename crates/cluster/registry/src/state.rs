@@ -1,4 +1,5 @@
-//! What the registry holds, and the one function that changes it. Replay and requests both go through that.
+//! What the registry holds, and the one function that changes it. Replay and requests both go
+//! through that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
@@ -17,7 +18,8 @@ use crate::writing::Deletion;
 /// The memory of an entry in all maps, without its texts.
 pub(crate) const ENTRY_BYTES: usize = 256;
 
-/// A key, and a value or a tombstone. The records of one request have to be stored together or not at all.
+/// A key, and a value or a tombstone. The records of one request have to be stored together or not
+/// at all.
 pub type Record = (Vec<u8>, Option<Vec<u8>>);
 
 /// All subjects and schemas.
@@ -35,7 +37,8 @@ pub struct Registry {
     /// The highest id that has been assigned or reserved.
     pub(crate) id_max: i32,
     pub(crate) bytes: usize,
-    /// During a request: the prefix of the subjects that count towards the same per-user limit as the request's subject.
+    /// During a request: the prefix of the subjects that count towards the same per-user limit as
+    /// the request's subject.
     pub(crate) acl_scope: Option<String>,
     pending_records: Vec<Record>,
 }
@@ -67,7 +70,8 @@ fn skip_clock_seconds(now_ms: i64) -> i32 {
 }
 
 impl Registry {
-    /// Applies a record of the topic `__schemas`; a `value` of `None` is a tombstone. Returns whether it could be decoded.
+    /// Applies a record of the topic `__schemas`; a `value` of `None` is a tombstone. Returns
+    /// whether it could be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let Ok(key) = postcard::from_bytes(key) else {
             return false;
@@ -92,9 +96,9 @@ impl Registry {
         }
     }
 
-    /// Skips the ids that may have been assigned in the part of the log that an unclean election in the leader epoch `epoch` has
-    /// discarded. The skip grows with the epoch, because the skip of an earlier recovery may be lost too. The next request returns the
-    /// record of the skip.
+    /// Skips the ids that may have been assigned in the part of the log that an unclean election in
+    /// the leader epoch `epoch` has discarded. The skip grows with the epoch, because the skip of
+    /// an earlier recovery may be lost too. The next request returns the record of the skip.
     pub fn skip_ids_after_recovery(&mut self, epoch: i32, now_ms: i64) {
         if epoch >= RESTORED_EPOCH_MIN {
             return self.skip_ids_after_restore(now_ms);
@@ -126,7 +130,8 @@ impl Registry {
         self.write(Key::Reserved, Some(Value::Reserved(id)));
     }
 
-    /// Handles a request, and returns the reply with the records to store. The reply may be sent once these and all earlier records are committed.
+    /// Handles a request, and returns the reply with the records to store. The reply may be sent
+    /// once these and all earlier records are committed.
     pub fn handle(
         &mut self,
         now_ms: i64,
@@ -235,7 +240,9 @@ impl Registry {
         (reply, std::mem::take(&mut self.pending_records))
     }
 
-    /// Handles a request like [`Registry::handle`], and applies the per-user limits to one that adds data. `scope_of` returns the prefix of the subjects that count towards the same limit as a given subject.
+    /// Handles a request like [`Registry::handle`], and applies the per-user limits to one that
+    /// adds data. `scope_of` returns the prefix of the subjects that count towards the same limit
+    /// as a given subject.
     pub fn handle_with_limits(
         &mut self,
         now_ms: i64,
@@ -282,7 +289,8 @@ impl Registry {
         );
     }
 
-    /// Applies one record to the maps. Returns `false` if the value does not belong to that kind of key.
+    /// Applies one record to the maps. Returns `false` if the value does not belong to that kind of
+    /// key.
     fn apply(&mut self, key: Key, value: Option<Value>) -> bool {
         match (key, value) {
             (Key::Schema(id), Some(Value::Schema(schema))) => self.put_schema(id, schema),
@@ -337,7 +345,8 @@ impl Registry {
         self.schemas.insert(id, schema);
     }
 
-    /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A subject goes with its last version.
+    /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A
+    /// subject goes with its last version.
     fn put_version(&mut self, key: SubjectVersionRef, entry: Option<VersionEntry>) {
         // The subject's name is stored in two maps.
         let bytes = ENTRY_BYTES + 2 * key.subject.len();
@@ -359,7 +368,8 @@ impl Registry {
         }
     }
 
-    /// Stores the settings of a subject or of the registry, or removes them for `None`, and updates the byte count.
+    /// Stores the settings of a subject or of the registry, or removes them for `None`, and updates
+    /// the byte count.
     fn put_settings(&mut self, subject: Option<String>, settings: Option<Settings>) {
         let bytes = ENTRY_BYTES + subject.as_ref().map_or(0, String::len);
         self.bytes -= self.settings.remove(&subject).map_or(0, |_| bytes);

@@ -1,6 +1,8 @@
-//! The records of `__schemas`. docs/format/schemas.md describes them. They are stored by position, so new variants go to the end.
+//! The records of `__schemas`. docs/format/schemas.md describes them. They are stored by position,
+//! so new variants go to the end.
 //!
-//! Each record has the whole state of its key. So compaction may drop every earlier one, and replay needs no order between keys.
+//! Each record has the whole state of its key. So compaction may drop every earlier one, and replay
+//! needs no order between keys.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -1,4 +1,5 @@
-//! The machine alone: its rules, and that no schedule of requests, compactions and restarts gives an id twice.
+//! The machine alone: its rules, and that no schedule of requests, compactions and restarts gives
+//! an id twice.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use crate::error::{RegistryErrorCode, SchemaRegistryError};
 
-/// Declares an enum whose variants have the names that the API uses. Records store their positions: add at the end.
+/// Declares an enum whose variants have the names that the API uses. Records store their positions:
+/// add at the end.
 macro_rules! named {
     ($(#[$doc:meta])* $name:ident, $code:expr, $what:literal: $($(#[$more:meta])* $variant:ident = $text:literal,)+) => {
         $(#[$doc])*

@@ -1,4 +1,5 @@
-//! Registers and deletes versions. Each request checks everything before it writes its first record.
+//! Registers and deletes versions. Each request checks everything before it writes its first
+//! record.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +23,13 @@ pub(crate) enum Deletion {
 }
 
 impl Registry {
-    /// Adds the parsed schema `draft` as a new version of `subject`, or returns the version that has it already.
+    /// Adds the parsed schema `draft` as a new version of `subject`, or returns the version that
+    /// has it already.
     ///
-    /// The registry cannot check compatibility itself. `checked` names the versions that the caller has compared the draft with. If the subject's compatibility level needs other ones, this writes nothing and replies with the versions to compare. Without `checked`, it never writes, so that every write is conditional.
+    /// The registry cannot check compatibility itself. `checked` names the versions that the caller
+    /// has compared the draft with. If the subject's compatibility level needs other ones, this
+    /// writes nothing and replies with the versions to compare. Without `checked`, it never writes,
+    /// so that every write is conditional.
     pub(crate) fn register(
         &mut self,
         now_ms: i64,
@@ -44,7 +49,8 @@ impl Registry {
             && version > checked.last_version
             && draft.version.is_none_or(|requested| requested == version)
         {
-            // The version was registered and deleted while this request was under way, so a repetition must not bring it back.
+            // The version was registered and deleted while this request was under way, so a
+            // repetition must not bring it back.
             return self.version_view(subject, deleted).map(Reply::Version);
         }
         self.require_writable(Some(subject))?;
@@ -114,7 +120,8 @@ impl Registry {
             Key::Version(subject.to_owned(), version),
             Some(Value::Version(entry)),
         );
-        // As in Confluent's registry, the new version replaces soft-deleted ones of the same schema.
+        // As in Confluent's registry, the new version replaces soft-deleted ones of the same
+        // schema.
         let replaced =
             self.versions(subject, DeletedFilter::Deleted)
                 .filter(|(version, deleted_entry)| {
@@ -138,7 +145,8 @@ impl Registry {
         Ok(Reply::Numbers(vec![id]))
     }
 
-    /// The versions that a new one may refer to. An import also brings soft-deleted versions, with their references.
+    /// The versions that a new one may refer to. An import also brings soft-deleted versions, with
+    /// their references.
     pub(crate) fn referable_versions(&self, subject: &str) -> DeletedFilter {
         if self.effective_mode(Some(subject)) == Mode::Import {
             DeletedFilter::All
@@ -147,7 +155,8 @@ impl Registry {
         }
     }
 
-    /// Finds the version of `subject` that already has the schema of `draft`, so that nothing has to be registered. An import that names a version number matches only that version.
+    /// Finds the version of `subject` that already has the schema of `draft`, so that nothing has
+    /// to be registered. An import that names a version number matches only that version.
     ///
     /// Outside an import, fails if the subject has the schema under another id than the caller's.
     fn existing_version(
@@ -172,7 +181,8 @@ impl Registry {
                 .map(|entry| (version, entry)));
         }
         match self.find_by_digest(subject, &draft.digest, DeletedFilter::Live) {
-            // The id 0 means that the caller has chosen none. An import may bring the same schema under another id.
+            // The id 0 means that the caller has chosen none. An import may bring the same schema
+            // under another id.
             Some((_, entry)) if requested_id != 0 && requested_id != entry.id && is_import => {
                 Ok(None)
             }
@@ -196,7 +206,8 @@ impl Registry {
         })
     }
 
-    /// Chooses the schema id and the version number of a new version outside an import. A schema that the registry knows keeps its id.
+    /// Chooses the schema id and the version number of a new version outside an import. A schema
+    /// that the registry knows keeps its id.
     fn next_id_and_version(
         &self,
         subject: &str,
@@ -232,7 +243,8 @@ impl Registry {
         ))
     }
 
-    /// Checks the schema id and the version number that an import asks for, and returns them. Neither may belong to another schema.
+    /// Checks the schema id and the version number that an import asks for, and returns them.
+    /// Neither may belong to another schema.
     fn imported_id_and_version(
         &self,
         subject: &str,
@@ -263,7 +275,8 @@ impl Registry {
         Ok((id, version))
     }
 
-    /// Builds the stored form of a parsed schema. Its GUID is the one that the id had before, else the caller's, else derived from the digest. Fails if another schema has or had that GUID.
+    /// Builds the stored form of a parsed schema. Its GUID is the one that the id had before, else
+    /// the caller's, else derived from the digest. Fails if another schema has or had that GUID.
     fn to_stored_schema(
         &self,
         id: i32,
@@ -310,7 +323,8 @@ impl Registry {
         })
     }
 
-    /// Deletes all versions of a subject, softly or permanently. A permanent deletion needs a soft one first.
+    /// Deletes all versions of a subject, softly or permanently. A permanent deletion needs a soft
+    /// one first.
     pub(crate) fn delete_subject(
         &mut self,
         subject: &str,
@@ -338,7 +352,8 @@ impl Registry {
         self.delete_versions(subject, &targets, deletion)
     }
 
-    /// Deletes one version of a subject, softly or permanently. A permanent deletion needs a soft one first.
+    /// Deletes one version of a subject, softly or permanently. A permanent deletion needs a soft
+    /// one first.
     pub(crate) fn delete_version(
         &mut self,
         subject: &str,
@@ -362,8 +377,9 @@ impl Registry {
         self.delete_versions(subject, &[(version, entry)], deletion)
     }
 
-    /// Deletes the versions `targets`, softly or permanently. Fails if a schema that stays refers to one of them. Drops the text of a
-    /// schema that no version has any more, and the subject's settings with its last live version.
+    /// Deletes the versions `targets`, softly or permanently. Fails if a schema that stays refers
+    /// to one of them. Drops the text of a schema that no version has any more, and the subject's
+    /// settings with its last live version.
     fn delete_versions(
         &mut self,
         subject: &str,
@@ -373,7 +389,8 @@ impl Registry {
         let permanent = deletion == Deletion::Permanent;
         self.require_writable(Some(subject))?;
         let versions = BTreeSet::from_iter(targets.iter().map(|(version, _)| *version));
-        // A soft-deleted schema can still be read by its id, so the versions that it refers to cannot be deleted permanently.
+        // A soft-deleted schema can still be read by its id, so the versions that it refers to
+        // cannot be deleted permanently.
         let is_retained = |id: &i32| {
             self.versions_with_schema(*id).any(|(usage, is_deleted)| {
                 (permanent || !is_deleted)

@@ -1,13 +1,21 @@
 //! The state machine of replication, without I/O, clocks or randomness.
 //!
-//! A [`Replica`] is one node's copy of a partition. It has a role, which the metadata gives it, and a high watermark, which it keeps when its role changes. Events go in: new metadata, the log end offset, a follower's fetch, the leader's response, the time. Decisions come out: a new high watermark, a [`FollowerAction`] for the follower's log, an ISR to propose to the controller.
+//! A [`Replica`] is one node's copy of a partition. It has a role, which the metadata gives it, and
+//! a high watermark, which it keeps when its role changes. Events go in: new metadata, the log end
+//! offset, a follower's fetch, the leader's response, the time. Decisions come out: a new high
+//! watermark, a [`FollowerAction`] for the follower's log, an ISR to propose to the controller.
 //!
-//! Offsets are exclusive ends. A record is *stored* once it is on stable storage, or once it is in memory if the topic has `durability=relaxed`.
+//! Offsets are exclusive ends. A record is *stored* once it is on stable storage, or once it is in
+//! memory if the topic has `durability=relaxed`.
 //!
 //! Invariants:
-//! - The high watermark never moves back, except when a follower discards committed records after an unclean election ([`Replica::on_truncated`]).
-//! - On a leader, it never passes what is stored by a member of the ISR, or by a replica that was proposed for it. It moves only while `min.insync.replicas` are in sync, and no replica outside the ISR is eligible to lead.
-//! - A follower removes committed records only if an operator has allowed it ([`FollowerAction::QuarantineAndTruncate`]), or if its leader has them all.
+//! - The high watermark never moves back, except when a follower discards committed records after
+//!   an unclean election ([`Replica::on_truncated`]).
+//! - On a leader, it never passes what is stored by a member of the ISR, or by a replica that was
+//!   proposed for it. It moves only while `min.insync.replicas` are in sync, and no replica outside
+//!   the ISR is eligible to lead.
+//! - A follower removes committed records only if an operator has allowed it
+//!   ([`FollowerAction::QuarantineAndTruncate`]), or if its leader has them all.
 
 pub(crate) mod ends;
 pub(crate) mod follower;
@@ -31,7 +39,8 @@ pub struct Replica {
     leader_epoch: LeaderEpoch,
     partition_epoch: i32,
     high_watermark: Offset,
-    /// The high watermark that the previous process checkpointed. It applies once the log end is known, and is zero afterwards.
+    /// The high watermark that the previous process checkpointed. It applies once the log end is
+    /// known, and is zero afterwards.
     checkpointed_high_watermark: Offset,
     min_in_sync: usize,
     /// See [`Replica::set_paused`].
@@ -68,7 +77,8 @@ impl Replica {
         }
     }
 
-    /// Sets the high watermark that the previous process checkpointed. It takes effect once the log end is known.
+    /// Sets the high watermark that the previous process checkpointed. It takes effect once the log
+    /// end is known.
     #[must_use]
     pub fn with_checkpoint(self, high_watermark: Offset) -> Replica {
         let checkpointed = if is_injected_by_test(InjectedBug::RestartForgetsHighWatermark) {
@@ -82,9 +92,11 @@ impl Replica {
         }
     }
 
-    /// Applies the partition's metadata, and becomes leader or follower if the leader or its epoch has changed. Ignores metadata that is not newer than the current one.
+    /// Applies the partition's metadata, and becomes leader or follower if the leader or its epoch
+    /// has changed. Ignores metadata that is not newer than the current one.
     ///
-    /// `ends` is `None` if the log has to be recovered first; see [`Replica::on_log_opened`]. Returns the high watermark if it moved.
+    /// `ends` is `None` if the log has to be recovered first; see [`Replica::on_log_opened`].
+    /// Returns the high watermark if it moved.
     pub fn apply_metadata(
         &mut self,
         image: &PartitionImage,
@@ -122,13 +134,15 @@ impl Replica {
         self.advance_high_watermark().or(restored)
     }
 
-    /// Raises the high watermark to the checkpointed one, but not past the stored records. Returns it if it moved.
+    /// Raises the high watermark to the checkpointed one, but not past the stored records. Returns
+    /// it if it moved.
     fn restore_checkpoint(&mut self, ends: LogEnds) -> Option<Offset> {
         let restored = std::mem::take(&mut self.checkpointed_high_watermark).min(ends.stored_end);
         self.raise_high_watermark(restored)
     }
 
-    /// Records the end offsets of a log that was just opened, and recovered if necessary. Returns the high watermark if it moved.
+    /// Records the end offsets of a log that was just opened, and recovered if necessary. Returns
+    /// the high watermark if it moved.
     pub fn on_log_opened(&mut self, ends: LogEnds) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_log_opened(ends);
@@ -137,7 +151,8 @@ impl Replica {
         self.on_stored(ends.stored_end).or(restored)
     }
 
-    /// Records that this replica has stored all records below `stored_end`. Returns the high watermark if it moved.
+    /// Records that this replica has stored all records below `stored_end`. Returns the high
+    /// watermark if it moved.
     pub fn on_stored(&mut self, stored_end: Offset) -> Option<Offset> {
         match &mut self.role {
             Role::Leader(leader) => leader.on_stored(stored_end),
@@ -147,7 +162,9 @@ impl Replica {
         self.advance_high_watermark()
     }
 
-    /// Records, on the leader, that a follower has stored all records below `fetch.offset`. The caller has checked that the follower's log is a prefix of the leader's. Returns the high watermark if it moved.
+    /// Records, on the leader, that a follower has stored all records below `fetch.offset`. The
+    /// caller has checked that the follower's log is a prefix of the leader's. Returns the high
+    /// watermark if it moved.
     pub fn on_follower_fetch(&mut self, fetch: FollowerFetch, log_end: Offset) -> Option<Offset> {
         let Role::Leader(leader) = &mut self.role else {
             return None;
@@ -163,7 +180,9 @@ impl Replica {
         }
     }
 
-    /// Marks the followers that have been behind for longer than `max_lag` (`replica.lag.time.max.ms`) as lagging. Call it about once a second until [`Leader::are_followers_caught_up`]. Returns the high watermark if it moved.
+    /// Marks the followers that have been behind for longer than `max_lag`
+    /// (`replica.lag.time.max.ms`) as lagging. Call it about once a second until
+    /// [`Leader::are_followers_caught_up`]. Returns the high watermark if it moved.
     pub fn check_follower_lag(
         &mut self,
         now: std::time::Duration,
@@ -177,7 +196,9 @@ impl Replica {
         self.advance_high_watermark()
     }
 
-    /// The ISR to propose to the controller, if it has to change. Until the metadata changes or the controller rejects the proposal, a record is committed only if both the old and the new ISR have it. `is_eligible` says whether a node is alive in the given broker epoch.
+    /// The ISR to propose to the controller, if it has to change. Until the metadata changes or the
+    /// controller rejects the proposal, a record is committed only if both the old and the new ISR
+    /// have it. `is_eligible` says whether a node is alive in the given broker epoch.
     pub fn propose_isr(
         &mut self,
         is_eligible: impl Fn(NodeId, i64) -> bool,
@@ -194,14 +215,16 @@ impl Replica {
         matches!(&self.role, Role::Leader(leader) if leader.needs_isr_change(self.high_watermark, is_eligible))
     }
 
-    /// Records that the controller did not respond to the proposed ISR. It may have made the change, so the proposal stays pending, and [`Replica::propose_isr`] returns it again.
+    /// Records that the controller did not respond to the proposed ISR. It may have made the
+    /// change, so the proposal stays pending, and [`Replica::propose_isr`] returns it again.
     pub fn on_isr_change_unanswered(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_isr_change_unanswered();
         }
     }
 
-    /// Drops the proposed ISR, which the controller has rejected and has not applied earlier either. Returns the high watermark if it moved.
+    /// Drops the proposed ISR, which the controller has rejected and has not applied earlier
+    /// either. Returns the high watermark if it moved.
     pub fn on_isr_change_rejected(&mut self) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_isr_change_rejected();
@@ -209,7 +232,9 @@ impl Replica {
         self.advance_high_watermark()
     }
 
-    /// Decides what a follower does with the leader's response to a fetch from `fetch_position`. Returns that action, and the high watermark if it moved. A replica that is no follower ignores the response.
+    /// Decides what a follower does with the leader's response to a fetch from `fetch_position`.
+    /// Returns that action, and the high watermark if it moved. A replica that is no follower
+    /// ignores the response.
     pub fn on_fetch_response(
         &mut self,
         log: &impl EpochHistory,
@@ -230,7 +255,9 @@ impl Replica {
         (action, self.advance_high_watermark())
     }
 
-    /// Records that a follower's log was truncated and now has the offsets `log_start..log_end`. Returns the high watermark, which may have moved in either direction: everything below `log_start` was committed.
+    /// Records that a follower's log was truncated and now has the offsets `log_start..log_end`.
+    /// Returns the high watermark, which may have moved in either direction: everything below
+    /// `log_start` was committed.
     pub fn on_truncated(&mut self, log_start: Offset, log_end: Offset) -> Offset {
         if let Role::Follower(follower) = &mut self.role {
             follower.on_truncated(log_end);
@@ -239,7 +266,8 @@ impl Replica {
         self.high_watermark
     }
 
-    /// Whether this replica leads, and its ISR is large enough to do without the replicas on demoted (slow) brokers.
+    /// Whether this replica leads, and its ISR is large enough to do without the replicas on
+    /// demoted (slow) brokers.
     #[must_use]
     pub fn can_exclude_demoted(&self) -> bool {
         let min_isr_size = self
@@ -254,7 +282,8 @@ impl Replica {
         self.advance_high_watermark()
     }
 
-    /// Pauses or resumes commits. A paused leader goes on replicating, but does not advance the high watermark. Returns the high watermark if it moved.
+    /// Pauses or resumes commits. A paused leader goes on replicating, but does not advance the
+    /// high watermark. Returns the high watermark if it moved.
     pub fn set_paused(&mut self, is_paused: bool) -> Option<Offset> {
         self.is_paused = is_paused;
         self.advance_high_watermark()
@@ -266,13 +295,15 @@ impl Replica {
         self.high_watermark
     }
 
-    /// The high watermark to checkpoint for the next process. It is also valid before the log was opened.
+    /// The high watermark to checkpoint for the next process. It is also valid before the log was
+    /// opened.
     #[must_use]
     pub fn high_watermark_to_checkpoint(&self) -> Offset {
         self.high_watermark.max(self.checkpointed_high_watermark)
     }
 
-    /// Whether this replica leads, and its high watermark is at least what any earlier leader has shown. That is certain once it reaches the start offset of the leader epoch.
+    /// Whether this replica leads, and its high watermark is at least what any earlier leader has
+    /// shown. That is certain once it reaches the start offset of the leader epoch.
     #[must_use]
     pub fn is_high_watermark_current(&self) -> bool {
         matches!(&self.role, Role::Leader(leader)
@@ -307,7 +338,8 @@ impl Replica {
         }
     }
 
-    /// Raises the high watermark to what the current role knows to be committed. Returns it if it moved.
+    /// Raises the high watermark to what the current role knows to be committed. Returns it if it
+    /// moved.
     fn advance_high_watermark(&mut self) -> Option<Offset> {
         let committed_end = match &self.role {
             Role::Leader(_) if self.is_paused => return None,
@@ -328,9 +360,13 @@ impl Replica {
     }
 }
 
-/// Whether records that end at `end_offset` and were appended in `append_epoch` are committed. `None` if that is not decided yet; `Some(false)` if the leader epoch is over, so that this node will never know.
+/// Whether records that end at `end_offset` and were appended in `append_epoch` are committed.
+/// `None` if that is not decided yet; `Some(false)` if the leader epoch is over, so that this node
+/// will never know.
 ///
-/// The caller has to read `high_watermark` before `current_epoch`. A new epoch is published before the high watermark can move in it. So if the epoch is still the same, the high watermark was reached by the appended records, and not by others at their offsets.
+/// The caller has to read `high_watermark` before `current_epoch`. A new epoch is published before
+/// the high watermark can move in it. So if the epoch is still the same, the high watermark was
+/// reached by the appended records, and not by others at their offsets.
 #[must_use]
 pub fn is_committed(
     end_offset: Offset,

@@ -1,21 +1,26 @@
 //! The replica of a partition on this node.
 //!
-//! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on first
-//! use and closed when it is idle; an idle partition costs this struct and a line in the catalogue.
-//! [`opening`] opens the log, [`leading`] serves followers, [`following`] fetches from a leader. [`appending`] appends as the leader, and [`in_sync`] maintains the ISR. [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
+//! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on
+//! first use and closed when it is idle; an idle partition costs this struct and a line in the
+//! catalogue. [`opening`] opens the log, [`leading`] serves followers, [`following`] fetches from a
+//! leader. [`appending`] appends as the leader, and [`in_sync`] maintains the ISR. [`window`] sends
+//! ahead of acknowledgements, and [`context`] has what all partitions of a node share.
 //!
-//! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers see no
-//! record at or above it.
+//! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers
+//! see no record at or above it.
 //!
 //! Locks, in this order:
 //! 1. `open_state`: held while the log is opened, so that one caller opens it for all.
 //! 2. `truncation_lock`: held while a follower removes records. A change of role waits for it.
-//! 3. `leader_info`: held for reading during an append, for writing while the role changes. So no record is appended in an epoch that is over, and a leader's log changes only through its own appends.
+//! 3. `leader_info`: held for reading during an append, for writing while the role changes. So no
+//!    record is appended in an epoch that is over, and a leader's log changes only through its own
+//!    appends.
 //! 4. The log's own locks.
 //! 5. `state`: the state machine, held for comparisons and never across I/O.
 //!
-//! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
-//! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::closed_log_offsets`].
+//! Until the log was open once, the high watermark comes from the catalogue, which may be out of
+//! date after a crash. Clients therefore get theirs through [`Partition::log`] or
+//! [`Partition::closed_log_offsets`].
 
 pub(crate) mod append_blocker;
 mod appending;
@@ -103,16 +108,20 @@ pub struct Partition {
     leader_info: RwLock<Option<LeaderInfo>>,
     /// The number of its [`AppendBlocker`](append_blocker::AppendBlocker)s.
     append_blocker_count: std::sync::atomic::AtomicU32,
-    /// Changes before the high watermark moves in the new epoch; see [`crate::machine::is_committed`].
+    /// Changes before the high watermark moves in the new epoch; see
+    /// [`crate::machine::is_committed`].
     leader_epoch: AtomicI32,
-    /// The log was open in this process, so `high_watermark` and `closed_log_start` are correct. False if a transaction was open when it was closed.
+    /// The log was open in this process, so `high_watermark` and `closed_log_start` are correct.
+    /// False if a transaction was open when it was closed.
     are_offsets_known: AtomicBool,
     traffic: traffic::ClientTraffic,
-    /// The replica is deleted or has moved away. [`OpenState::Deleted`] says the same, but reading it can block.
+    /// The replica is deleted or has moved away. [`OpenState::Deleted`] says the same, but reading
+    /// it can block.
     is_stopped: AtomicBool,
     /// A follower may discard committed records, because the topic allows unclean elections.
     allows_unclean_election: AtomicBool,
-    /// The data directory is, or may be, an old copy. So this replica's records are no evidence against a leader until it is in sync again.
+    /// The data directory is, or may be, an old copy. So this replica's records are no evidence
+    /// against a leader until it is in sync again.
     may_be_stale: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
     tombstones_kept_from: AtomicI64,
@@ -122,7 +131,8 @@ pub struct Partition {
     closed_log_start: AtomicI64,
     /// The part of the log that is in tiered storage.
     remote_log: ArcSwapOption<metadata::RemoteLogRange>,
-    /// The first offset of `remote_log`, or [`NO_REMOTE_LOG`](tiers::NO_REMOTE_LOG). Every read needs it.
+    /// The first offset of `remote_log`, or [`NO_REMOTE_LOG`](tiers::NO_REMOTE_LOG). Every read
+    /// needs it.
     remote_log_start: AtomicI64,
     /// Set while a new leader has not compared its log with `remote_log`.
     pending_remote_check: Mutex<Option<tiers::RemoteLogCheck>>,
@@ -134,7 +144,8 @@ pub struct Partition {
     had_ended_transactions: AtomicBool,
     /// [`Log::last_stable_offset`], when the log was last closed.
     closed_last_stable: AtomicI64,
-    /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not open.
+    /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not
+    /// open.
     closed_last_epoch: AtomicI32,
     high_watermark: AtomicI64,
     state: Mutex<PartitionState>,
@@ -160,7 +171,8 @@ const UNKNOWN_EPOCH: i32 = -2;
 /// The partition was never written to, so there is no log to open.
 const NO_LOG: i32 = -3;
 
-/// What an append has to know of the leader's state. It is a copy, so that appends need not take the `state` lock.
+/// What an append has to know of the leader's state. It is a copy, so that appends need not take
+/// the `state` lock.
 #[derive(Clone, Copy, Debug)]
 struct LeaderInfo {
     epoch: LeaderEpoch,
@@ -172,7 +184,9 @@ struct LeaderInfo {
 }
 
 impl LeaderInfo {
-    /// The state that appends need, taken from the state machine and the metadata. `None` unless the replica leads. Only the mirror may write to a partition that it still copies from another cluster.
+    /// The state that appends need, taken from the state machine and the metadata. `None` unless
+    /// the replica leads. Only the mirror may write to a partition that it still copies from
+    /// another cluster.
     fn from_replica(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
         let Role::Leader(leader) = replica.role() else {
             return None;
@@ -223,8 +237,8 @@ struct PartitionState {
 pub struct AppendedBatches {
     /// Where the batches are in the log.
     pub info: AppendInfo,
-    /// The batches are acknowledged once the high watermark has reached this offset, their exclusive end,
-    /// while `epoch` lasts; see [`Partition::ack_outcome`].
+    /// The batches are acknowledged once the high watermark has reached this offset, their
+    /// exclusive end, while `epoch` lasts; see [`Partition::ack_outcome`].
     pub end_offset: Offset,
     /// The leader epoch in which they were appended.
     pub epoch: LeaderEpoch,
@@ -267,11 +281,14 @@ pub enum AckError {
 }
 
 impl Partition {
-    /// A replica on this node, in the role that the metadata `image` gives it. The log is opened on first use.
+    /// A replica on this node, in the role that the metadata `image` gives it. The log is opened on
+    /// first use.
     ///
-    /// The image must not be older than this process's registration as a broker: in an earlier leader epoch, this node may have had records that it lost since.
+    /// The image must not be older than this process's registration as a broker: in an earlier
+    /// leader epoch, this node may have had records that it lost since.
     ///
-    /// Until [`Partition::set_min_in_sync`] is called, records are committed only if all replicas are in sync.
+    /// Until [`Partition::set_min_in_sync`] is called, records are committed only if all replicas
+    /// are in sync.
     #[must_use]
     pub fn new(
         id: PartitionId,
@@ -350,13 +367,16 @@ impl Partition {
         partition
     }
 
-    /// Applies a change of the metadata: the role, the leader, the epochs, the replicas and the ISR. Wakes the tasks that wait for records of an earlier leader epoch. Blocks while the log is being truncated, so it must not run on a thread that serves connections.
+    /// Applies a change of the metadata: the role, the leader, the epochs, the replicas and the
+    /// ISR. Wakes the tasks that wait for records of an earlier leader epoch. Blocks while the log
+    /// is being truncated, so it must not run on a thread that serves connections.
     pub fn apply_metadata(self: &Arc<Partition>, image: &PartitionImage) -> Result<(), LogError> {
         if self.is_stopped() {
             return Ok(());
         }
 
-        // A new leader may have to align its log with tiered storage or with its mirror's source first. The lock order demands that the log is opened before the truncation lock is taken.
+        // A new leader may have to align its log with tiered storage or with its mirror's source
+        // first. The lock order demands that the log is opened before the truncation lock is taken.
         let _log_for_remote_check = self.update_remote_log(image);
         let _log_for_mirror = self.needs_mirror_alignment(image).then(|| self.log());
         let _no_truncation = self.truncation_lock.lock();
@@ -439,15 +459,15 @@ impl Partition {
         }
     }
 
-    /// Sets `min.insync.replicas`: the high watermark moves only while as many replicas are in sync, or
-    /// all if there are fewer.
+    /// Sets `min.insync.replicas`: the high watermark moves only while as many replicas are in
+    /// sync, or all if there are fewer.
     pub fn set_min_in_sync(&self, count: usize) {
         self.min_in_sync.store(count, Ordering::Relaxed);
         self.apply_event(|replica| replica.set_min_in_sync(count));
     }
 
-    /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
-    /// If not, it keeps them and stops following.
+    /// Sets whether this replica may discard committed records that its leader does not have
+    /// (`unclean.leader.election.enable`). If not, it keeps them and stops following.
     pub fn set_unclean_election_allowed(self: &Arc<Partition>, is_allowed: bool) {
         let was_allowed = self
             .allows_unclean_election
@@ -509,7 +529,9 @@ impl Partition {
         Offset(self.high_watermark.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then, ListOffsets cannot return the latest offset. If the log was never opened, call [`Partition::log`] first.
+    /// Whether this node leads, and its high watermark is not behind what an earlier leader has
+    /// shown to consumers. Until then, ListOffsets cannot return the latest offset. If the log was
+    /// never opened, call [`Partition::log`] first.
     #[must_use]
     pub fn is_high_watermark_current(&self) -> bool {
         match *self.leader_info.read() {
@@ -522,7 +544,9 @@ impl Partition {
         }
     }
 
-    /// The last stable offset: no record below it belongs to an open transaction. A closed log does not know its open transactions, so open it first, unless [`Partition::closed_log_offsets`] returns its offsets.
+    /// The last stable offset: no record below it belongs to an open transaction. A closed log does
+    /// not know its open transactions, so open it first, unless [`Partition::closed_log_offsets`]
+    /// returns its offsets.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
         let high_watermark = self.high_watermark();
@@ -532,7 +556,8 @@ impl Partition {
         }
     }
 
-    /// The last stable offset if only internal transactions count: those that the broker runs for clients of protocols other than Kafka. It is the high watermark while the log is closed.
+    /// The last stable offset if only internal transactions count: those that the broker runs for
+    /// clients of protocols other than Kafka. It is the high watermark while the log is closed.
     #[must_use]
     pub fn internal_last_stable_offset(&self) -> Offset {
         let high_watermark = self.high_watermark();
@@ -548,7 +573,9 @@ impl Partition {
         &self.high_watermark_waiters
     }
 
-    /// Tells the state machine that this replica has stored all records below `stored_end()`. Calls `stored_end` under the lock: a log is not truncated while its replica is the leader, so a leader never takes an offset that was truncated since.
+    /// Tells the state machine that this replica has stored all records below `stored_end()`. Calls
+    /// `stored_end` under the lock: a log is not truncated while its replica is the leader, so a
+    /// leader never takes an offset that was truncated since.
     fn record_stored(&self, stored_end: impl FnOnce() -> Offset) {
         self.apply_event(|replica| replica.on_stored(stored_end()));
     }
@@ -558,7 +585,8 @@ impl Partition {
         tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
     }
 
-    /// Applies an event to the state machine. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
+    /// Applies an event to the state machine. If `event` returns a new high watermark, publishes it
+    /// and wakes the waiting tasks.
     fn apply_event(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
         let new_high_watermark = event(&mut state.replica);
@@ -567,7 +595,9 @@ impl Partition {
         wakeups.wake();
     }
 
-    /// Makes a new high watermark visible to readers, followers and the task that checkpoints it. Does nothing for `None`. Returns the tasks that waited for it, which the caller wakes after releasing the lock on `state`.
+    /// Makes a new high watermark visible to readers, followers and the task that checkpoints it.
+    /// Does nothing for `None`. Returns the tasks that waited for it, which the caller wakes after
+    /// releasing the lock on `state`.
     fn publish_high_watermark(
         &self,
         state: &mut PartitionState,
@@ -588,7 +618,8 @@ impl Partition {
         self.high_watermark_waiters.take_up_to(high_watermark)
     }
 
-    /// The end offsets of the open or cleanly closed log. `None` if it has to be recovered first. A log that this process has not opened may reach further.
+    /// The end offsets of the open or cleanly closed log. `None` if it has to be recovered first. A
+    /// log that this process has not opened may reach further.
     fn log_ends(&self) -> Option<LogEnds> {
         if let Some(log) = self.log_if_open() {
             return Some(log_ends_of(&log));
@@ -619,7 +650,8 @@ fn log_ends_of(log: &Log) -> LogEnds {
 }
 
 impl DurableListener for Partition {
-    /// Advances the high watermark after a sync, and wakes those who waited for the sync: producers with acks=1, and on a follower the fetcher, which acknowledges the records to the leader.
+    /// Advances the high watermark after a sync, and wakes those who waited for the sync: producers
+    /// with acks=1, and on a follower the fetcher, which acknowledges the records to the leader.
     fn on_durable(&self, _end: Offset) {
         let log = self.log.load();
         let Some(log) = &*log else { return };
@@ -655,7 +687,8 @@ impl DurableListener for Partition {
         self.wake_fetcher();
     }
 
-    /// Called when the log was closed because it was idle. Caches its offsets, so that requests for them need not reopen it, and drops the reference to it.
+    /// Called when the log was closed because it was idle. Caches its offsets, so that requests for
+    /// them need not reopen it, and drops the reference to it.
     fn on_idle_close(&self, log: &Log) {
         self.apply_event(|replica| replica.on_log_opened(log_ends_of(log)));
         self.is_log_start_explicit

@@ -1,4 +1,5 @@
-//! The tasks and connections of replication. They call the partitions, and take their work from the [`ReplicationContext`].
+//! The tasks and connections of replication. They call the partitions, and take their work from the
+//! [`ReplicationContext`].
 //!
 //! - [`sessions`] and [`serving`]: followers that fetch from leaders on this node.
 //! - [`fetcher`]: one task for each other node that leads partitions with a replica here.
@@ -59,7 +60,8 @@ impl Replicator {
         Replicator::with_network(env, node, network)
     }
 
-    /// A replicator that connects to leaders through `network`. It has no tasks until the cluster has another node.
+    /// A replicator that connects to leaders through `network`. It has no tasks until the cluster
+    /// has another node.
     fn with_network(env: Env, node: NodeId, network: Arc<dyn Network>) -> Arc<Replicator> {
         Arc::new(Replicator {
             context: Arc::new(ReplicationContext::new(env, node)),
@@ -74,7 +76,9 @@ impl Replicator {
         })
     }
 
-    /// Applies what the metadata says about the other nodes, and starts the background tasks once there are any. Call it within a tokio runtime at every change, after the partitions were updated from the same metadata image.
+    /// Applies what the metadata says about the other nodes, and starts the background tasks once
+    /// there are any. Call it within a tokio runtime at every change, after the partitions were
+    /// updated from the same metadata image.
     pub fn set_nodes(self: &Arc<Self>, local_broker_epoch: i64, peers: BTreeMap<NodeId, Peer>) {
         let nodes = Arc::new(ClusterNodes {
             local_broker_epoch,
@@ -103,7 +107,8 @@ impl Replicator {
         self.max_lag_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Sets how many bytes a second this node sends to throttled replicas, and how many its own receive.
+    /// Sets how many bytes a second this node sends to throttled replicas, and how many its own
+    /// receive.
     pub fn set_throttle_rates(&self, leader_rate: u64, follower_rate: u64) {
         let now = self.context.env.clock.monotonic();
         self.context.leader_throttle.set_rate(leader_rate, now);

@@ -1,13 +1,16 @@
-//! Limits how fast replicas that are far behind catch up. A node has one [`Throttle`] for what it sends, and one for what it receives.
+//! Limits how fast replicas that are far behind catch up. A node has one [`Throttle`] for what it
+//! sends, and one for what it receives.
 //!
-//! Only the bytes that shrink a replica's lag count. So a reassignment ends however fast producers write, and a replica that has caught up never waits, which would hold up the high watermark.
+//! Only the bytes that shrink a replica's lag count. So a reassignment ends however fast producers
+//! write, and a replica that has caught up never waits, which would hold up the high watermark.
 
 use std::time::Duration;
 
 use metadata::NodeList;
 use parking_lot::Mutex;
 
-/// A throttled replica fetches this many chunks a second. Small ones keep the syncs of other partitions from waiting long.
+/// A throttled replica fetches this many chunks a second. Small ones keep the syncs of other
+/// partitions from waiting long.
 const CHUNKS_PER_SECOND: u64 = 200;
 const CHUNK_BYTES_MIN: u64 = 16 << 10;
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
@@ -55,7 +58,8 @@ impl ThrottleState {
         (self.bytes_per_second / CHUNKS_PER_SECOND).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)
     }
 
-    /// Pays off the debt, the bytes that went ahead of the rate, for the time up to `now`. It builds up credit for at most one chunk.
+    /// Pays off the debt, the bytes that went ahead of the rate, for the time up to `now`. It
+    /// builds up credit for at most one chunk.
     fn advance(&mut self, now: Duration) {
         let elapsed_micros =
             i128::try_from(now.saturating_sub(self.updated_at).as_micros()).unwrap_or(i128::MAX);
@@ -96,7 +100,9 @@ impl Throttle {
     }
 }
 
-/// How many of the `bytes` of a fetch count against the throttle: only the part that shrinks the replica's lag. The fetch had `fetched_offsets`, and the partition has grown by `new_offsets` since the last one.
+/// How many of the `bytes` of a fetch count against the throttle: only the part that shrinks the
+/// replica's lag. The fetch had `fetched_offsets`, and the partition has grown by `new_offsets`
+/// since the last one.
 pub(crate) fn throttled_bytes(bytes: usize, fetched_offsets: i64, new_offsets: i64) -> u64 {
     let fetched_offsets = i128::from(fetched_offsets.max(1));
     let lag_reduction = fetched_offsets - i128::from(new_offsets).clamp(0, fetched_offsets);

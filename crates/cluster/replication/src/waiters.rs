@@ -1,11 +1,13 @@
 //! The tasks that wait for the high watermark of a partition to reach an offset.
 //!
-//! A task registers an offset and is woken once the high watermark has reached it. A task that stops
-//! waiting sooner has to deregister; dropping a [`WaiterGuard`] does that, so a long poll that timed out
-//! leaves nothing behind. The lock protects the list only: tasks are woken after it is released.
+//! A task registers an offset and is woken once the high watermark has reached it. A task that
+//! stops waiting sooner has to deregister; dropping a [`WaiterGuard`] does that, so a long poll
+//! that timed out leaves nothing behind. The lock protects the list only: tasks are woken after it
+//! is released.
 //!
-//! The list is sorted by offset. Offsets grow, so new entries go to the end and woken tasks leave from
-//! the front. One entry needs no allocation: most partitions have at most one waiting producer.
+//! The list is sorted by offset. Offsets grow, so new entries go to the end and woken tasks leave
+//! from the front. One entry needs no allocation: most partitions have at most one waiting
+//! producer.
 
 use std::task::Waker;
 
@@ -50,7 +52,9 @@ impl Waiters {
         Some(WaiterGuard { waiters: self, key })
     }
 
-    /// Registers `waker` to be woken once the high watermark has reached `offset`. Returns the key for [`Waiters::deregister`], or `None` if it already has. If the list still has the entry `previous_key`, only updates its waker.
+    /// Registers `waker` to be woken once the high watermark has reached `offset`. Returns the key
+    /// for [`Waiters::deregister`], or `None` if it already has. If the list still has the entry
+    /// `previous_key`, only updates its waker.
     pub fn register(
         &self,
         previous_key: Option<WaiterKey>,
@@ -99,7 +103,8 @@ impl Waiters {
         self.take_up_to(offset).wake();
     }
 
-    /// Takes the tasks that wait for the high watermark to reach `offset` or less. The caller wakes them after it has released its own lock.
+    /// Takes the tasks that wait for the high watermark to reach `offset` or less. The caller wakes
+    /// them after it has released its own lock.
     pub(crate) fn take_up_to(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
         if offset <= list.high_watermark {
@@ -112,7 +117,8 @@ impl Waiters {
         PendingWakeups(list.take_first(count))
     }
 
-    /// Like [`Waiters::take_up_to`], when the high watermark may have gone back because committed records were discarded.
+    /// Like [`Waiters::take_up_to`], when the high watermark may have gone back because committed
+    /// records were discarded.
     pub(crate) fn reset(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
         list.high_watermark = list.high_watermark.min(offset);
@@ -120,7 +126,8 @@ impl Waiters {
         self.take_up_to(offset)
     }
 
-    /// Wakes all tasks, whatever they wait for: the partition was deleted or its log directory failed.
+    /// Wakes all tasks, whatever they wait for: the partition was deleted or its log directory
+    /// failed.
     pub fn wake_all(&self) {
         let wakeups = {
             let mut list = self.0.lock();

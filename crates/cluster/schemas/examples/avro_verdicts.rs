@@ -1,6 +1,7 @@
 //! Our verdicts on pairs of Avro schemas. It answers each line of JSON on stdin with one on stdout.
 //!
-//! A request has the texts `reader` and `writer`, their `imports`, and perhaps a `payload` of the writer in base64.
+//! A request has the texts `reader` and `writer`, their `imports`, and perhaps a `payload` of the
+//! writer in base64.
 
 use std::error::Error;
 use std::io::{self, BufRead, Write};
@@ -11,7 +12,8 @@ use registry::{Format, Import};
 use serde_json::{Value, json};
 use walser_schemas::{Schema, WorkBudget};
 
-/// Parses the request's two Avro schemas and lists the compatibility rules that they violate. If the request has a payload, also decodes and re-encodes it with the writer's schema.
+/// Parses the request's two Avro schemas and lists the compatibility rules that they violate. If
+/// the request has a payload, also decodes and re-encodes it with the writer's schema.
 fn handle_request(request: &Value) -> Result<Value, Box<dyn Error>> {
     let texts = request["imports"]
         .as_array()

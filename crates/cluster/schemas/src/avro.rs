@@ -31,12 +31,14 @@ use crate::table::{Cell, Column};
 use crate::values;
 
 impl Schema {
-    /// Parses an Avro schema, and checks that the text which the registry would store parses back to the same schema.
+    /// Parses an Avro schema, and checks that the text which the registry would store parses back
+    /// to the same schema.
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
         let schema = Schema::parse_unchecked(text, imports)?;
         let stored = schema.text();
         size::check_stored(&stored)?;
-        // Printing moves a definition to its first use. There, a name without a namespace can mean another type.
+        // Printing moves a definition to its first use. There, a name without a namespace can mean
+        // another type.
         if stored != text
             && !Schema::parse_unchecked(&stored, imports)
                 .is_ok_and(|reparsed| reparsed.text() == stored)
@@ -88,7 +90,8 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
-    /// The normalized text with all imported types defined inline. `None` if that would nest too deep.
+    /// The normalized text with all imported types defined inline. `None` if that would nest too
+    /// deep.
     pub(crate) fn inlined_identity(&self) -> Option<Vec<u8>> {
         let mut printed = print::print(&self.types, self.root, 0).ok()?;
         print::normalize(&mut printed);
@@ -109,7 +112,8 @@ impl Schema {
         decoder.finish().map(|()| value)
     }
 
-    /// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
+    /// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits
+    /// when the JSON was parsed.
     pub(crate) fn encode(
         &self,
         value: &Value,
@@ -128,7 +132,9 @@ impl Schema {
         decoder.finish().map(|()| cells)
     }
 
-    /// Whether the table row for this payload holds all its data. It does not if the schema is a nullable record and the value is null: that row looks like a record whose fields are all null.
+    /// Whether the table row for this payload holds all its data. It does not if the schema is a
+    /// nullable record and the value is null: that row looks like a record whose fields are all
+    /// null.
     pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
         let is_null = |branch: &types::Type| matches!(branch.kind, types::TypeKind::Null);
         !matches!(self.types.kind(self.root), types::TypeKind::Union(_))

@@ -1,4 +1,5 @@
-//! What parsers drop without an error: the digits that a double cannot hold, a name that occurs twice, and a leap second.
+//! What parsers drop without an error: the digits that a double cannot hold, a name that occurs
+//! twice, and a leap second.
 //!
 //! A parsed value has lost them. Only its text still has them.
 
@@ -14,12 +15,14 @@ pub(crate) trait Float: Copy + FromStr + LowerExp + Into<f64> {}
 impl Float for f32 {}
 impl Float for f64 {}
 
-/// The rounded numbers of one text, by the bits of their doubles. `None` if several numbers have become the same double.
+/// The rounded numbers of one text, by the bits of their doubles. `None` if several numbers have
+/// become the same double.
 #[derive(Default)]
 pub(crate) struct RoundedNumbers<'a>(HashMap<u64, Option<&'a str>>);
 
 impl<'a> RoundedNumbers<'a> {
-    /// Finds the numbers in `json` that lose digits when they are parsed as doubles. It maps the bits of each such double to the number's original text. `json` has to be valid.
+    /// Finds the numbers in `json` that lose digits when they are parsed as doubles. It maps the
+    /// bits of each such double to the number's original text. `json` has to be valid.
     pub(crate) fn from_json(json: &'a str) -> RoundedNumbers<'a> {
         // A double holds any 15 digits.
         let long_numbers =
@@ -28,7 +31,8 @@ impl<'a> RoundedNumbers<'a> {
         let mut text_by_bits: HashMap<_, _> = rounded
             .map(|(text, double)| (double.to_bits(), Some(text)))
             .collect();
-        // If two different numbers parse to the same double, its text is ambiguous and becomes `None`.
+        // If two different numbers parse to the same double, its text is ambiguous and becomes
+        // `None`.
         if !text_by_bits.is_empty() {
             for (text, double) in double_literals(json) {
                 if let Some(entry) = text_by_bits.get_mut(&double.to_bits()) {
@@ -45,7 +49,8 @@ impl<'a> RoundedNumbers<'a> {
         self.entry(number).is_some()
     }
 
-    /// The text of a number with all its digits. `None` if several numbers of the document have become the same double.
+    /// The text of a number with all its digits. `None` if several numbers of the document have
+    /// become the same double.
     pub(crate) fn original_text(&self, number: &Number) -> Option<String> {
         self.entry(number)
             .map_or_else(|| Some(number.to_string()), |text| text.map(str::to_owned))
@@ -78,7 +83,8 @@ impl<'a> RoundedNumbers<'a> {
     }
 }
 
-/// Parses a decimal number into the nearest float. `None` if it overflows to infinity or underflows to 0. Also `None` if the text is an integer that the float cannot hold exactly.
+/// Parses a decimal number into the nearest float. `None` if it overflows to infinity or underflows
+/// to 0. Also `None` if the text is an integer that the float cannot hold exactly.
 pub(crate) fn parse_nearest_float<T: Float>(text: &str) -> Option<T> {
     let float: T = text.parse().ok()?;
     let double: f64 = float.into();
@@ -104,7 +110,8 @@ pub(crate) fn reformats_a_number(json: &str) -> bool {
     })
 }
 
-/// Whether an object in the text `json` has a key twice. The parsed `value` keeps only the last, so it then has fewer keys than the text has colons outside strings.
+/// Whether an object in the text `json` has a key twice. The parsed `value` keeps only the last, so
+/// it then has fewer keys than the text has colons outside strings.
 pub(crate) fn has_duplicate_key(value: &Value, json: &str) -> bool {
     fn count_keys(value: &Value) -> usize {
         match value {

@@ -1,8 +1,8 @@
 //! JSON Schema, drafts 4 to 2020-12, with the strict compatibility rules of Confluent's registry.
 //!
-//! A schema without `$schema` is draft 7. Each keyword applies in every draft, and `format` is an annotation.
-//! `$dynamicRef` and `$recursiveRef` lead to their static targets. If an anchor overrides one of those, the schema
-//! allows no change and encodes no value.
+//! A schema without `$schema` is draft 7. Each keyword applies in every draft, and `format` is an
+//! annotation. `$dynamicRef` and `$recursiveRef` lead to their static targets. If an anchor
+//! overrides one of those, the schema allows no change and encodes no value.
 
 mod addresses;
 mod bounds;
@@ -37,7 +37,8 @@ use nodes::{NodeId, NodeRef, Nodes};
 pub(crate) struct Schema {
     nodes: Nodes,
     root: NodeId,
-    /// The dynamic anchors that share a name. With them, the target of a reference depends on the path that leads to it.
+    /// The dynamic anchors that share a name. With them, the target of a reference depends on the
+    /// path that leads to it.
     overriding_anchors: Vec<NodeId>,
     document: Value,
     table: rows::Table,
@@ -72,9 +73,12 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
-    /// Lists why this JSON Schema, as the reader, rejects values that `writer` allows. Empty if they are compatible.
+    /// Lists why this JSON Schema, as the reader, rejects values that `writer` allows. Empty if
+    /// they are compatible.
     ///
-    /// `overriding_anchors` are the `$dynamicAnchor`s that share a name. With those, the target of a reference depends on the path that leads to it, which the comparison does not track. So such schemas pass only if they are equal.
+    /// `overriding_anchors` are the `$dynamicAnchor`s that share a name. With those, the target of
+    /// a reference depends on the path that leads to it, which the comparison does not track. So
+    /// such schemas pass only if they are equal.
     pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
@@ -120,7 +124,8 @@ impl Schema {
             return Err(ValidationError::at_path("", values::too_deep_message()));
         }
 
-        // If several `$dynamicAnchor`s share a name, the target of a reference depends on the path to it, which the validator does not track.
+        // If several `$dynamicAnchor`s share a name, the target of a reference depends on the path
+        // to it, which the validator does not track.
         if !self.overriding_anchors.is_empty() {
             return Err(ValidationError::at_path(
                 "",

@@ -1,7 +1,8 @@
 //! Avro, Protobuf and JSON Schema behind one type.
 //!
-//! Schemas and payloads are hostile. Nothing here does I/O, so no `$ref` or `import` is ever fetched. Depth, memory and
-//! work have the bounds in [`limits`], and all recursion fits into a stack of 2 MiB.
+//! Schemas and payloads are hostile. Nothing here does I/O, so no `$ref` or `import` is ever
+//! fetched. Depth, memory and work have the bounds in [`limits`], and all recursion fits into a
+//! stack of 2 MiB.
 
 mod avro;
 mod digits;
@@ -68,7 +69,8 @@ impl Schema {
         }
     }
 
-    /// The text that the registry stores and returns. It parses to a schema with the same text and identity.
+    /// The text that the registry stores and returns. It parses to a schema with the same text and
+    /// identity.
     #[must_use]
     pub fn text(&self) -> String {
         dispatch!(self, schema => schema.text())
@@ -80,13 +82,15 @@ impl Schema {
         dispatch!(self, schema => schema.normalized())
     }
 
-    /// Equal for two texts exactly if they are the same schema. The registry stores its digest, so it must never change.
+    /// Equal for two texts exactly if they are the same schema. The registry stores its digest, so
+    /// it must never change.
     #[must_use]
     pub fn identity(&self) -> Vec<u8> {
         dispatch!(self, schema => schema.identity())
     }
 
-    /// For Avro, the identity of the text that defines all imported types itself. Generated classes have that text.
+    /// For Avro, the identity of the text that defines all imported types itself. Generated classes
+    /// have that text.
     #[must_use]
     pub fn inlined_identity(&self) -> Option<Vec<u8>> {
         match &self.0 {
@@ -104,7 +108,8 @@ impl Schema {
         }
     }
 
-    /// Lists why this schema, as the reader, cannot read all that `writer` writes. Empty if they are compatible. `budget` limits the work.
+    /// Lists why this schema, as the reader, cannot read all that `writer` writes. Empty if they
+    /// are compatible. `budget` limits the work.
     pub fn incompatibilities(
         &self,
         writer: &Schema,
@@ -138,7 +143,8 @@ impl Schema {
         dispatch!(self, schema => schema.decode(payload))
     }
 
-    /// Decodes a payload to JSON text. For JSON Schema it returns the compacted original if printing the parsed value would change a number or drop a duplicate key.
+    /// Decodes a payload to JSON text. For JSON Schema it returns the compacted original if
+    /// printing the parsed value would change a number or drop a duplicate key.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, ValidationError> {
         let value = self.decode(payload)?;
         let json = if matches!(self.0, AnySchema::Json(_)) {
@@ -155,14 +161,17 @@ impl Schema {
         .map_err(|error| ValidationError::at_path("", error))
     }
 
-    /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message other than the first.
+    /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message
+    /// other than the first.
     pub fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, ValidationError> {
         self.encode_parsed(value, "", message)
     }
 
-    /// Encodes `value` as a record's payload. `message` names a Protobuf message other than the first.
+    /// Encodes `value` as a record's payload. `message` names a Protobuf message other than the
+    /// first.
     ///
-    /// `text` is the JSON that `value` was parsed from. It is needed because parsing rounds long numbers and drops duplicate keys.
+    /// `text` is the JSON that `value` was parsed from. It is needed because parsing rounds long
+    /// numbers and drops duplicate keys.
     pub fn encode_parsed(
         &self,
         value: &Value,
@@ -194,7 +203,8 @@ impl Schema {
         }
     }
 
-    /// The number of the payload's table. A Protobuf schema has one for each message, and other schemas only number 0.
+    /// The number of the payload's table. A Protobuf schema has one for each message, and other
+    /// schemas only number 0.
     pub fn table_index(&self, payload: &[u8]) -> Result<usize, ValidationError> {
         match &self.0 {
             AnySchema::Protobuf(schema) => schema.table_index(payload),
@@ -202,7 +212,8 @@ impl Schema {
         }
     }
 
-    /// The columns for payloads as table rows: one for each top-level field, or else the one column `value`. `table` selects the message of a Protobuf schema.
+    /// The columns for payloads as table rows: one for each top-level field, or else the one column
+    /// `value`. `table` selects the message of a Protobuf schema.
     #[must_use]
     pub fn columns(&self, table: usize) -> Vec<Column> {
         match &self.0 {
@@ -214,7 +225,10 @@ impl Schema {
 
     /// Whether a payload's table row holds all its data.
     ///
-    /// It may not: a JSON document may have properties that its schema does not name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds, and an extension has no cell. An Avro null in place of a record looks like a record of nulls.
+    /// It may not: a JSON document may have properties that its schema does not name, and a
+    /// Protobuf message without indexes may be another than the first. The cell of a Protobuf
+    /// timestamp lacks its nanoseconds, and an extension has no cell. An Avro null in place of a
+    /// record looks like a record of nulls.
     #[must_use]
     pub fn is_row_lossless(&self, payload: &[u8]) -> bool {
         match &self.0 {

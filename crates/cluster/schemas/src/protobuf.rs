@@ -1,7 +1,8 @@
 //! Protobuf schemas, from `.proto` text or from a `FileDescriptorProto` in base64.
 //!
-//! `protox` parses the text, and `prost-reflect` resolves its names. Both trust their input, so The modules `scan` and `check` inspect
-//! it first. Printing, comparing and payloads are our own code, because they need limits and the path of a mistake.
+//! `protox` parses the text, and `prost-reflect` resolves its names. Both trust their input, so The
+//! modules `scan` and `check` inspect it first. Printing, comparing and payloads are our own code,
+//! because they need limits and the path of a mistake.
 
 mod builtin;
 mod check;
@@ -53,7 +54,8 @@ impl Schema {
             });
         }
 
-        // The registry stores only text, so a descriptor is printed and parsed again. That rejects one which could not be read back.
+        // The registry stores only text, so a descriptor is printed and parsed again. That rejects
+        // one which could not be read back.
         let unprintable =
             |reason: &str| InvalidSchema(format!("the descriptor has no .proto text: {reason}"));
         if printed.len() > TEXT_BYTES_MAX {
@@ -77,7 +79,8 @@ impl Schema {
     }
 
     pub(crate) fn normalized(&self) -> String {
-        // Full names and nested options can take the printed text past a limit that the submitted one keeps.
+        // Full names and nested options can take the printed text past a limit that the submitted
+        // one keeps.
         let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && scan::sanitize(text).is_ok();
         print::print_file(&self.linked, FieldOrder::ByNumber)
             .ok()
@@ -106,7 +109,9 @@ impl Schema {
         decode::Decoder::new(&self.messages, body).decode_message(message, &[body], 0)
     }
 
-    /// Encodes JSON as the named message, or else the first, with Confluent's message indexes in front. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
+    /// Encodes JSON as the named message, or else the first, with Confluent's message indexes in
+    /// front. `rounded` has the original text of the numbers that lost digits when the JSON was
+    /// parsed.
     pub(crate) fn encode(
         &self,
         value: &Value,
@@ -118,7 +123,8 @@ impl Schema {
         Ok(payload)
     }
 
-    /// Whether a payload's table row holds all its data. Rows have no extensions, unknown fields or nanoseconds, and without message indexes the payload's message type is only a guess.
+    /// Whether a payload's table row holds all its data. Rows have no extensions, unknown fields or
+    /// nanoseconds, and without message indexes the payload's message type is only a guess.
     pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
         self.messages
             .split_at_indexes(payload)

@@ -5,7 +5,8 @@ use registry::Import;
 use crate::limits::{BUNDLE_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::outcomes::InvalidSchema;
 
-/// Checks the size of a schema's stored text. That can be longer than the submitted one, and it must parse again.
+/// Checks the size of a schema's stored text. That can be longer than the submitted one, and it
+/// must parse again.
 pub(crate) fn check_stored(text: &str) -> Result<(), InvalidSchema> {
     check_size(text, &[])
 }

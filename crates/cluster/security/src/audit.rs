@@ -1,7 +1,8 @@
 //! The audit log: logins, denials and changes, one JSON object on each line.
 //!
-//! Callers never wait for the disk. Lines collect in memory, and a blocking thread appends them. A line that is dropped is counted, and the
-//! next line has that count in `lost`. A loss of power may take the last lines.
+//! Callers never wait for the disk. Lines collect in memory, and a blocking thread appends them. A
+//! line that is dropped is counted, and the next line has that count in `lost`. A loss of power may
+//! take the last lines.
 //!
 //! Lock order: `write_lock`, then `pending`.
 
@@ -49,7 +50,8 @@ struct PendingLines {
     /// The number of lines in `text`, plus the lost events that they report.
     events: u64,
     dropped_events: u64,
-    /// The node has created its `security` directory. Other nodes log in before that, while it waits for its cluster.
+    /// The node has created its `security` directory. Other nodes log in before that, while it
+    /// waits for its cluster.
     has_directory: bool,
     rate_limits: TokenBuckets<Event>,
 }
@@ -64,7 +66,9 @@ impl AuditLog {
         })
     }
 
-    /// Queues one JSON line for the audit log, with the `operation`, its `subject` and its `result`. Drops and counts the line if too much is queued, or if events of its kind exceed their rate limit. Changes have no rate limit.
+    /// Queues one JSON line for the audit log, with the `operation`, its `subject` and its
+    /// `result`. Drops and counts the line if too much is queued, or if events of its kind exceed
+    /// their rate limit. Changes have no rate limit.
     pub(crate) fn record(
         self: &Arc<AuditLog>,
         event: Event,
@@ -118,7 +122,8 @@ impl AuditLog {
         pending.events += 1 + dropped_events;
     }
 
-    /// Writes the queued lines to the audit log. On a new node, they stay queued until the log's directory exists. The events of a failed write count as dropped.
+    /// Writes the queued lines to the audit log. On a new node, they stay queued until the log's
+    /// directory exists. The events of a failed write count as dropped.
     pub(crate) fn flush(&self) {
         let mut last_write_failed = self.write_lock.lock();
         let can_write = self
@@ -148,13 +153,15 @@ impl AuditLog {
         *last_write_failed = write_result.is_err();
     }
 
-    /// Records that the log's directory has been created, and writes the lines that were queued until then.
+    /// Records that the log's directory has been created, and writes the lines that were queued
+    /// until then.
     pub(crate) fn on_directory_created(&self) {
         self.pending.lock().has_directory = true;
         self.flush();
     }
 
-    /// Appends lines to the file, and rotates it once it is full. Opens the file each time, so that another program may move it away.
+    /// Appends lines to the file, and rotates it once it is full. Opens the file each time, so that
+    /// another program may move it away.
     fn append(&self, lines: &[u8]) -> io::Result<()> {
         let disk = &self.env.disk;
         let mode = if disk.exists(&self.path) {

@@ -52,7 +52,9 @@ impl<'a> RecordAuthor<'a> {
         }
     }
 
-    /// Encodes who produced a delayed record, for storage. The fields are separated by NUL; only the last one can contain a NUL that a client has chosen. A letter gives the destination: `t` for the topic, `x` for an AMQP exchange, `m` for MQTT.
+    /// Encodes who produced a delayed record, for storage. The fields are separated by NUL; only
+    /// the last one can contain a NUL that a client has chosen. A letter gives the destination: `t`
+    /// for the topic, `x` for an AMQP exchange, `m` for MQTT.
     #[must_use]
     pub fn encode(&self) -> String {
         let RecordAuthor {
@@ -69,7 +71,9 @@ impl<'a> RecordAuthor<'a> {
         }
     }
 
-    /// Parses the NUL-separated fields that [`RecordAuthor::encode`] writes: address, principal, user id in hexadecimal, a letter for the kind of destination, and its name. `None` if they are malformed.
+    /// Parses the NUL-separated fields that [`RecordAuthor::encode`] writes: address, principal,
+    /// user id in hexadecimal, a letter for the kind of destination, and its name. `None` if they
+    /// are malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<RecordAuthor<'a>> {
         let mut fields = str::from_utf8(bytes).ok()?.splitn(5, '\0');
@@ -92,9 +96,11 @@ impl<'a> RecordAuthor<'a> {
         })
     }
 
-    /// For a record that the broker delivers later: the deny ACL that would now stop its producer (the author) from sending it. The record is stored in `topic`.
+    /// For a record that the broker delivers later: the deny ACL that would now stop its producer
+    /// (the author) from sending it. The record is stored in `topic`.
     ///
-    /// A deleted user's deny ACLs are kept under another principal name. They apply if the author's user has been deleted since.
+    /// A deleted user's deny ACLs are kept under another principal name. They apply if the author's
+    /// user has been deleted since.
     #[must_use]
     pub fn denying_acl<'p>(
         &self,
@@ -116,7 +122,8 @@ impl<'a> RecordAuthor<'a> {
             .or_else(|| denying_acl_for(self.principal).filter(|_| current_user_id.is_none()))
     }
 
-    /// The ACL in `acls` that denies this author writing to the record's destination: `topic`, an AMQP exchange or an MQTT topic. Super users are never denied.
+    /// The ACL in `acls` that denies this author writing to the record's destination: `topic`, an
+    /// AMQP exchange or an MQTT topic. Super users are never denied.
     fn denying_acl_in<'p>(
         &self,
         config: &SecurityConfig,

@@ -1,7 +1,8 @@
 //! The cluster's own certificate authority: it issues the certificates of nodes and clients.
 //!
-//! Every node has the authority's key, so none depends on another to renew its certificate. The authority's PEM text has that key, its
-//! certificate, and the certificates of further authorities that are trusted while one replaces the other.
+//! Every node has the authority's key, so none depends on another to renew its certificate. The
+//! authority's PEM text has that key, its certificate, and the certificates of further authorities
+//! that are trusted while one replaces the other.
 
 mod signer;
 
@@ -38,7 +39,8 @@ pub struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Creates a self-signed CA with a new key. Its name follows from its key, so that two CAs differ in a truststore.
+    /// Creates a self-signed CA with a new key. Its name follows from its key, so that two CAs
+    /// differ in a truststore.
     pub fn create(env: &Env) -> Result<CertificateAuthority, SetupError> {
         let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
         let id = key
@@ -59,7 +61,8 @@ impl CertificateAuthority {
         )
     }
 
-    /// Loads a node's CA from its security directory, or from the external location that is recorded there. `None` if it has none.
+    /// Loads a node's CA from its security directory, or from the external location that is
+    /// recorded there. `None` if it has none.
     pub fn load(
         env: &Env,
         security_dir: &SecurityDir,
@@ -70,7 +73,8 @@ impl CertificateAuthority {
         }
     }
 
-    /// The value of `cluster.authority.location` at the node's last start, as recorded in its security directory.
+    /// The value of `cluster.authority.location` at the node's last start, as recorded in its
+    /// security directory.
     #[must_use]
     pub fn external_location(env: &Env, security_dir: &SecurityDir) -> Option<PathBuf> {
         let path = env
@@ -80,7 +84,8 @@ impl CertificateAuthority {
         Some(String::from_utf8_lossy(&path).into_owned().into())
     }
 
-    /// Loads the CA whose key is in the node's security directory. `None` if the directory has never had a CA.
+    /// Loads the CA whose key is in the node's security directory. `None` if the directory has
+    /// never had a CA.
     pub(crate) fn from_security_dir(
         env: &Env,
         security_dir: &SecurityDir,
@@ -99,7 +104,8 @@ impl CertificateAuthority {
         CertificateAuthority::from_store(env, &KeyStoreSource::File(path, Secret::default()))
     }
 
-    /// Reads a CA from a keystore: its key, its certificate, and any further trusted CAs. Fails unless all certificates are self-signed CAs, and the key can sign for the first.
+    /// Reads a CA from a keystore: its key, its certificate, and any further trusted CAs. Fails
+    /// unless all certificates are self-signed CAs, and the key can sign for the first.
     pub(crate) fn from_store(
         env: &Env,
         store: &KeyStoreSource,
@@ -119,7 +125,8 @@ impl CertificateAuthority {
             also_trusted: certificates.collect(),
         };
 
-        // Nodes trust every certificate in the file. With an intermediate authority's chain, its root could issue certificates of nodes.
+        // Nodes trust every certificate in the file. With an intermediate authority's chain, its
+        // root could issue certificates of nodes.
         let parsed = authority.certificates()?;
         if let Some(invalid) = parsed.iter().find(|certificate| {
             !certificate.is_authority || certificate.subject != certificate.issuer
@@ -204,9 +211,11 @@ impl CertificateAuthority {
         }
     }
 
-    /// Issues a key and a certificate, valid for `days`, with which a client authenticates as `user`. Returns them in PEM.
+    /// Issues a key and a certificate, valid for `days`, with which a client authenticates as
+    /// `user`. Returns them in PEM.
     pub fn issue_for_client(&self, env: &Env, user: &str, days: u32) -> Result<Secret, SetupError> {
-        // The nodes' name would make the client a node. A name that needs escaping would differ in the certificate's subject.
+        // The nodes' name would make the client a node. A name that needs escaping would differ in
+        // the certificate's subject.
         if user.is_empty() || user == NODE_COMMON_NAME || certificate::escape(user) != user {
             return Err(SetupError(format!(
                 "'{user}' cannot be the name in a client's certificate"
@@ -215,7 +224,8 @@ impl CertificateAuthority {
         self.issue(env, certificate_params(env, user, days))
     }
 
-    /// Issues a key and a server and client certificate for a node with these `hosts`. Returns them in PEM, followed by the CA's certificate.
+    /// Issues a key and a server and client certificate for a node with these `hosts`. Returns them
+    /// in PEM, followed by the CA's certificate.
     pub fn issue_for_node(&self, env: &Env, hosts: &[String]) -> Result<Secret, SetupError> {
         let mut params = certificate_params(env, NODE_COMMON_NAME, NODE_CERTIFICATE_DAYS);
         let host_params = CertificateParams::new(hosts)
@@ -227,7 +237,8 @@ impl CertificateAuthority {
         self.issue(env, params)
     }
 
-    /// Generates a key, and signs a leaf certificate for it that allows client authentication. Returns the key, the certificate and the CA's certificate in PEM.
+    /// Generates a key, and signs a leaf certificate for it that allows client authentication.
+    /// Returns the key, the certificate and the CA's certificate in PEM.
     fn issue(&self, env: &Env, mut params: CertificateParams) -> Result<Secret, SetupError> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -264,7 +275,8 @@ impl CertificateAuthority {
         )
     }
 
-    /// Renews the node's certificate in its security directory if it is missing, is from another CA, is revoked, lacks one of `hosts` or expires soon.
+    /// Renews the node's certificate in its security directory if it is missing, is from another
+    /// CA, is revoked, lacks one of `hosts` or expires soon.
     ///
     /// The new certificate keeps the hosts of the old one.
     pub(crate) fn renew_if_due(
@@ -276,7 +288,8 @@ impl CertificateAuthority {
     ) -> Result<(), SetupError> {
         let chain = Certificate::read_all(env, &security_dir.node_key_file(), &Secret::default())
             .unwrap_or_default();
-        // A usable file has the certificate of the node and that of its CA. Anything else is replaced.
+        // A usable file has the certificate of the node and that of its CA. Anything else is
+        // replaced.
         let [leaf, issuer] = chain.as_slice() else {
             return self.renew(env, security_dir, hosts);
         };
@@ -323,7 +336,8 @@ impl CertificateAuthority {
         )
     }
 
-    /// The HMAC of `message` under the CA's private key, which only a holder of that key can make or check.
+    /// The HMAC of `message` under the CA's private key, which only a holder of that key can make
+    /// or check.
     pub(crate) fn hmac(&self, message: &[u8]) -> Secret {
         ScramHash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
     }
@@ -342,7 +356,8 @@ fn pem_block(tag: &str, der: &[u8]) -> String {
     pem::encode_config(&pem::Pem::new(tag, der), unix)
 }
 
-/// The parameters of a certificate with the common name `name`, which is valid for `days` from now, but no longer than a CA is.
+/// The parameters of a certificate with the common name `name`, which is valid for `days` from now,
+/// but no longer than a CA is.
 fn certificate_params(env: &Env, name: &str, days: u32) -> CertificateParams {
     let in_days = |days: i64| {
         let time_ms = (env.clock.wall_ms() + days * DAY_MS).max(0);

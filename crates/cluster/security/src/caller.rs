@@ -54,7 +54,9 @@ impl Caller {
         }
     }
 
-    /// Creates the caller for `user` after its credential has been verified. Every authentication ends here. Fails if the policy has revoked such a login, for example because the user was deleted.
+    /// Creates the caller for `user` after its credential has been verified. Every authentication
+    /// ends here. Fails if the policy has revoked such a login, for example because the user was
+    /// deleted.
     pub(crate) fn authenticated(
         policy: &Policy,
         user: &str,

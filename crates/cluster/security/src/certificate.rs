@@ -40,10 +40,11 @@ pub struct Certificate {
     pub expires_ms: i64,
     /// Whether it may sign other certificates.
     pub is_authority: bool,
-    /// The first 128 bits of the SHA-256 hash of its public key (the whole SubjectPublicKeyInfo), in hexadecimal.
+    /// The first 128 bits of the SHA-256 hash of its public key (the whole SubjectPublicKeyInfo),
+    /// in hexadecimal.
     ///
-    /// Revocations refer to this id. A hash of the certificate would not do, because anybody can change an ECDSA signature and keep it
-    /// valid.
+    /// Revocations refer to this id. A hash of the certificate would not do, because anybody can
+    /// change an ECDSA signature and keep it valid.
     pub key_id: String,
 }
 
@@ -66,7 +67,8 @@ impl Certificate {
             .collect()
     }
 
-    /// Parses an X.509 certificate in DER. Does not verify it. A certificate without a key usage extension is good for every use.
+    /// Parses an X.509 certificate in DER. Does not verify it. A certificate without a key usage
+    /// extension is good for every use.
     pub(crate) fn parse(der: &[u8]) -> Result<Certificate, SetupError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der)
             .map_err(with_context("a certificate is malformed"))?;
@@ -121,10 +123,12 @@ pub(crate) fn serial_number(issued_ms: i64, public_key: &[u8]) -> Vec<u8> {
     [SERIAL_PREFIX, &issued_ms.to_be_bytes(), &unique].concat()
 }
 
-/// When a certificate was issued: the time that the cluster's CA has put into the [`serial_number`], or else the start of the validity.
+/// When a certificate was issued: the time that the cluster's CA has put into the
+/// [`serial_number`], or else the start of the validity.
 fn issued_ms(serial: &[u8], not_before_seconds: i64) -> i64 {
     let not_before_ms = not_before_seconds.saturating_mul(1000);
-    // The cluster's CA backdates the validity by a day; a minute more allows for rounding. Any other time in the serial number is a coincidence.
+    // The cluster's CA backdates the validity by a day; a minute more allows for rounding. Any
+    // other time in the serial number is a coincidence.
     let plausible = not_before_ms..not_before_ms.saturating_add(DAY_MS + 60_000);
     let time_bytes = serial
         .strip_prefix(SERIAL_PREFIX)
@@ -163,7 +167,8 @@ fn format_distinguished_name(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
-/// Formats one attribute of a distinguished name, such as `CN=shop`. The value is in hexadecimal if its type is unknown or it is no text.
+/// Formats one attribute of a distinguished name, such as `CN=shop`. The value is in hexadecimal if
+/// its type is unknown or it is no text.
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
     let short_name = match oid.as_str() {

@@ -1,6 +1,8 @@
 //! The guard of one node: its state, and how it starts.
 //!
-//! [`SecurityGuard::open`] writes nothing, so that a failed start changes nothing. [`SecurityGuard::write_security_dir`] writes the security directory once the data directory is this node's. Until [`SecurityGuard::set_policy`], there are no users and no ACLs.
+//! [`SecurityGuard::open`] writes nothing, so that a failed start changes nothing.
+//! [`SecurityGuard::write_security_dir`] writes the security directory once the data directory is
+//! this node's. Until [`SecurityGuard::set_policy`], there are no users and no ACLs.
 
 pub(crate) mod admission;
 pub(crate) mod certificates;
@@ -103,7 +105,9 @@ struct ListenerState {
 }
 
 impl SecurityGuard {
-    /// Creates a node's security state from its config: reads each listener's keys, certificates and OAuth settings. If a listener uses the cluster's CA and the node lacks it, fetches or creates that CA. Writes nothing to disk.
+    /// Creates a node's security state from its config: reads each listener's keys, certificates
+    /// and OAuth settings. If a listener uses the cluster's CA and the node lacks it, fetches or
+    /// creates that CA. Writes nothing to disk.
     #[env::boxed]
     pub async fn open(
         env: &Env,
@@ -151,7 +155,8 @@ impl SecurityGuard {
             }));
         }
 
-        // The decoy key derives fake SCRAM credentials for unknown users, so that nobody can tell which users exist.
+        // The decoy key derives fake SCRAM credentials for unknown users, so that nobody can tell
+        // which users exist.
         let decoy_key = match &authority {
             Some(authority) => decoy_key(authority),
             None if config.enforces_acls => Secret::new(env.random.id()),
@@ -190,7 +195,8 @@ impl SecurityGuard {
         }))
     }
 
-    /// Fails if this node would serve a secured cluster without authentication, unless the operator has asked for that.
+    /// Fails if this node would serve a secured cluster without authentication, unless the operator
+    /// has asked for that.
     pub fn check_authentication_kept(&self, policy: &Policy) -> Result<(), SetupError> {
         if self.drops_authentication(policy) && !self.config.may_start_without_authentication {
             let reason = "this cluster is secured, but this start has no authentication, so every client could read and change \
@@ -202,7 +208,8 @@ impl SecurityGuard {
 
     /// Whether this node requires no authentication although its cluster was secured before.
     ///
-    /// Releases before 1.0.0 did not record that in the policy. Their security directories have an audit log, or a certificate while users exist.
+    /// Releases before 1.0.0 did not record that in the policy. Their security directories have an
+    /// audit log, or a certificate while users exist.
     #[must_use]
     pub fn drops_authentication(&self, policy: &Policy) -> bool {
         let disk = &self.env.disk;
@@ -211,7 +218,9 @@ impl SecurityGuard {
         let had_audit_log =
             || self.is_auth_disabled() && disk.exists(&self.security_dir.audit_log_file());
 
-        // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication. An imported password is from Mosquitto unless it has RabbitMQ's format.
+        // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener
+        // without authentication. An imported password is from Mosquitto unless it has RabbitMQ's
+        // format.
         let opens_mosquitto = || {
             let mut imported = policy
                 .users()
@@ -223,7 +232,10 @@ impl SecurityGuard {
             && (policy.is_secured() || opens_mosquitto() || had_audit_log() || had_certificate())
     }
 
-    /// Finishes the node's start, once the data directory is known to belong to it. Writes the cluster's CA, the node's certificate and its `address` to the security directory. Then reloads the listeners' certificates from there. `address` is where other nodes reach this one.
+    /// Finishes the node's start, once the data directory is known to belong to it. Writes the
+    /// cluster's CA, the node's certificate and its `address` to the security directory. Then
+    /// reloads the listeners' certificates from there. `address` is where other nodes reach this
+    /// one.
     pub fn write_security_dir(&self, address: &str) -> Result<(), SetupError> {
         let authority = self.authority.load_full();
         if self.audit.is_some() || authority.is_some() {
@@ -236,7 +248,8 @@ impl SecurityGuard {
             return Ok(());
         };
 
-        // If the node was removed from a cluster, a marker file says so, and its old keys are deleted first. The marker goes last, so that a start after a crash repeats these steps.
+        // If the node was removed from a cluster, a marker file says so, and its old keys are
+        // deleted first. The marker goes last, so that a start after a crash repeats these steps.
         self.delete_keys_if_removed()?;
         self.store_authority(&authority)?;
         self.security_dir
@@ -269,7 +282,8 @@ impl SecurityGuard {
         self.audit.iter().for_each(|audit| audit.flush());
     }
 
-    /// A copy of the `Env` (clock, disk and network) whose outgoing connections present this node's certificate, if the inter-broker listener uses TLS.
+    /// A copy of the `Env` (clock, disk and network) whose outgoing connections present this node's
+    /// certificate, if the inter-broker listener uses TLS.
     #[must_use]
     pub fn inter_broker_env(&self) -> Env {
         let listener = self
@@ -297,7 +311,8 @@ impl SecurityGuard {
         self.policy.load_full()
     }
 
-    /// Puts new users, ACLs, quotas and tokens in force, also for open connections. If that revokes logins, wakes their connections and releases what they hold.
+    /// Puts new users, ACLs, quotas and tokens in force, also for open connections. If that revokes
+    /// logins, wakes their connections and releases what they hold.
     pub fn set_policy(&self, policy: &Arc<Policy>) {
         let previous = self.policy.swap(policy.clone());
         if policy.may_end_sessions_of(&previous) {
@@ -311,7 +326,8 @@ impl SecurityGuard {
             .store(!policy.quotas().is_empty(), Ordering::Release);
     }
 
-    /// Collects the settings that decide who can manage users: the super users, and who can authenticate without a stored credential. `None` if everybody may do everything.
+    /// Collects the settings that decide who can manage users: the super users, and who can
+    /// authenticate without a stored credential. `None` if everybody may do everything.
     #[must_use]
     pub fn administrators(&self) -> Option<AdministratorSettings> {
         if self.is_auth_disabled() {
@@ -335,7 +351,8 @@ impl SecurityGuard {
             listed_users: jaas_users
                 .chain(admits_anonymous.then(|| "ANONYMOUS".to_owned()))
                 .collect(),
-            // OAuth tokens and client certificates authenticate users that have no stored credential.
+            // OAuth tokens and client certificates authenticate users that have no stored
+            // credential.
             trusts_issuers: listeners.iter().any(|listener| {
                 listener.oauth.is_some()
                     || (listener.has_authentication() && !listener.protocol.has_sasl())
@@ -360,7 +377,8 @@ impl SecurityGuard {
         )
     }
 
-    /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
+    /// Counts a new connection until it authenticates. `None` if its address has too many of those,
+    /// and it has to be closed.
     #[must_use]
     pub fn track_unauthenticated(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
         let limit = (!self.is_auth_disabled()).then_some(STRANGERS_PER_ADDRESS_MAX);
@@ -372,7 +390,8 @@ impl SecurityGuard {
         self.audit_event(Event::Change, caller, [operation, subject, result]);
     }
 
-    /// Writes a change to the audit log, with the old and new values. `texts` has the operation, its subject and its result.
+    /// Writes a change to the audit log, with the old and new values. `texts` has the operation,
+    /// its subject and its result.
     pub fn audit_change_with_values(
         &self,
         caller: &Caller,
@@ -385,11 +404,13 @@ impl SecurityGuard {
         }
     }
 
-    /// Writes an event to the audit log, if there is one, and also counts a failed login in the node's drop statistics. `texts` has the operation, its subject and its result.
+    /// Writes an event to the audit log, if there is one, and also counts a failed login in the
+    /// node's drop statistics. `texts` has the operation, its subject and its result.
     fn audit_event(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [mechanism, _, reason]) = (event, texts) {
             let detail = format!("{} with {mechanism}: {reason}", caller.principal());
-            // The statistics count what the node has rejected. The protocol is left empty, because the connection's task supplies it.
+            // The statistics count what the node has rejected. The protocol is left empty, because
+            // the connection's task supplies it.
             activity::drops::record("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {
@@ -397,7 +418,8 @@ impl SecurityGuard {
         }
     }
 
-    /// Writes a login with a certificate to the audit log. The line has the key's id, which a revocation needs.
+    /// Writes a login with a certificate to the audit log. The line has the key's id, which a
+    /// revocation needs.
     fn audit_certificate_login(&self, caller: &Caller, listener: &str, certificate: &Certificate) {
         if let Some(audit) = &self.audit {
             audit.record(
@@ -427,7 +449,9 @@ fn decoy_key(authority: &CertificateAuthority) -> Secret {
     authority.hmac(b"decoy")
 }
 
-/// Reads the cluster's CA from `cluster.authority.location` or from the node's security directory. A new or removed node fetches it from another node with its join token, and the first node creates it.
+/// Reads the cluster's CA from `cluster.authority.location` or from the node's security directory.
+/// A new or removed node fetches it from another node with its join token, and the first node
+/// creates it.
 async fn find_authority(
     env: &Env,
     config: &BrokerConfig,
@@ -461,7 +485,8 @@ async fn find_authority(
 
     match (CertificateAuthority::from_security_dir(env, security_dir)?, &config.security.join_token) {
         (Some(authority), token) => {
-            // This is no error, because a member may still have the token from before its authority was replaced.
+            // This is no error, because a member may still have the token from before its authority
+            // was replaced.
             if token.as_ref().is_some_and(|token| !authority.trusts_join_token(token)) {
                 tracing::warn!(
                     "the join token is ignored, because this data directory has another CA. If the node has formed a \
@@ -480,7 +505,8 @@ async fn find_authority(
     }
 }
 
-/// Every host name and address by which clients may reach this node, which its certificate has to list.
+/// Every host name and address by which clients may reach this node, which its certificate has to
+/// list.
 fn certificate_hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
     let listener_hosts = listeners

@@ -1,6 +1,9 @@
 //! How a new node gets the cluster's authority.
 //!
-//! A token is `walser-TICKET@HOST:PORT`. The ticket has the fingerprint of the CA's certificate, an expiry, and an HMAC of both under the CA's key. The new node trusts only that fingerprint, and sends the ticket inside TLS. Any member can check the HMAC without asking others, so this also works while the cluster has no majority.
+//! A token is `walser-TICKET@HOST:PORT`. The ticket has the fingerprint of the CA's certificate, an
+//! expiry, and an HMAC of both under the CA's key. The new node trusts only that fingerprint, and
+//! sends the ticket inside TLS. Any member can check the HMAC without asking others, so this also
+//! works while the cluster has no majority.
 
 use std::io;
 use std::time::Duration;
@@ -32,7 +35,9 @@ impl CertificateAuthority {
         format!("{TOKEN_PREFIX}{}@{address}", URL_SAFE_NO_PAD.encode(ticket))
     }
 
-    /// Serves a joining node: reads the ticket from its join token, which is signed with the CA's key and has an expiry. Responds to a valid one with the CA's key and certificates, and to any other with nothing. Returns whether it was valid.
+    /// Serves a joining node: reads the ticket from its join token, which is signed with the CA's
+    /// key and has an expiry. Responds to a valid one with the CA's key and certificates, and to
+    /// any other with nothing. Returns whether it was valid.
     pub(crate) async fn serve_join_request(
         &self,
         env: &Env,
@@ -45,7 +50,8 @@ impl CertificateAuthority {
             .last_chunk()
             .map_or(0, |bytes| i64::from_be_bytes(*bytes));
         let is_valid = self.hmac(signed).matches(signature) && env.clock.wall_ms() < expires_ms;
-        // Write errors are ignored: the audit log has to know of a valid ticket even if the peer leaves early.
+        // Write errors are ignored: the audit log has to know of a valid ticket even if the peer
+        // leaves early.
         let response = if is_valid {
             self.secret_pem()
         } else {
@@ -64,7 +70,9 @@ impl CertificateAuthority {
         })
     }
 
-    /// Fetches the cluster's CA from one of `members` (`host:port`) with a join token. The token's ticket begins with the CA's fingerprint, which is all that the connection trusts. Retries for a while, because a member may be starting.
+    /// Fetches the cluster's CA from one of `members` (`host:port`) with a join token. The token's
+    /// ticket begins with the CA's fingerprint, which is all that the connection trusts. Retries
+    /// for a while, because a member may be starting.
     pub(crate) async fn fetch(
         env: &Env,
         token: &Secret,
@@ -125,7 +133,8 @@ fn decode_ticket(token: &Secret) -> Option<Vec<u8>> {
         .filter(|ticket| ticket.len() == TICKET_BYTES)
 }
 
-/// Sends the ticket of a join token to a member of the cluster, and returns the CA in PEM. The response is empty if the member rejects the ticket.
+/// Sends the ticket of a join token to a member of the cluster, and returns the CA in PEM. The
+/// response is empty if the member rejects the ticket.
 async fn request_authority(env: &Env, member: &str, ticket: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = tls::connect(env, member).await?;
     stream.write_all(ticket).await?;

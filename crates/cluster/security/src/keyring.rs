@@ -1,7 +1,8 @@
 //! The keys and certificates of one listener, and the peers that it has accepted.
 //!
-//! New files take effect for new connections. An open connection stays, unless its peer is no longer trusted or is revoked.
-//! A new certificate that cannot work is refused, and the working one stays in use.
+//! New files take effect for new connections. An open connection stays, unless its peer is no
+//! longer trusted or is revoked. A new certificate that cannot work is refused, and the working one
+//! stays in use.
 
 use std::io;
 use std::sync::Arc;
@@ -63,7 +64,9 @@ pub(crate) struct NodeConfigs {
 }
 
 impl Keyring {
-    /// Loads a TLS listener's keystore, truststore and principal mapping rules. If the cluster's CA manages the listener, it begins with a certificate in memory, because the security directory may not exist yet.
+    /// Loads a TLS listener's keystore, truststore and principal mapping rules. If the cluster's CA
+    /// manages the listener, it begins with a certificate in memory, because the security directory
+    /// may not exist yet.
     pub(crate) fn open(
         env: &Env,
         listener: &ListenerSecurity,
@@ -84,7 +87,8 @@ impl Keyring {
             ));
         }
 
-        // If all client certificates come from the cluster's CA, their common name is the user name.
+        // If all client certificates come from the cluster's CA, their common name is the user
+        // name.
         let trusts_only_cluster_ca = authority.is_some() && settings.truststore.is_none();
         let default_rules = if trusts_only_cluster_ca {
             "RULE:CN=(.*)/$1/"
@@ -112,9 +116,12 @@ impl Keyring {
         })
     }
 
-    /// Reloads the listener's keystore and truststore if they or the cluster's CA have changed. Returns whether anything new is in use. `audience` says who has to accept the listener's certificate.
+    /// Reloads the listener's keystore and truststore if they or the cluster's CA have changed.
+    /// Returns whether anything new is in use. `audience` says who has to accept the listener's
+    /// certificate.
     ///
-    /// After an error, the old keys and the old truststore stay. If only the new certificate is rejected, the new truststore takes effect, and `rejection` has the reason.
+    /// After an error, the old keys and the old truststore stay. If only the new certificate is
+    /// rejected, the new truststore takes effect, and `rejection` has the reason.
     pub(crate) fn reload(
         &self,
         env: &Env,
@@ -124,7 +131,8 @@ impl Keyring {
         let authority = authority.filter(|_| self.is_managed);
         let new_contents = read_store_contents(env, &self.settings, authority);
         let old_contents = std::mem::replace(&mut *self.last_contents.lock(), new_contents.clone());
-        // Unchanged files that were rejected are checked again, because time can change the outcome: the new certificate becomes valid, or the working one expires.
+        // Unchanged files that were rejected are checked again, because time can change the
+        // outcome: the new certificate becomes valid, or the working one expires.
         if old_contents == new_contents && self.rejection.lock().is_none() {
             return Ok(false);
         }
@@ -173,7 +181,8 @@ impl Keyring {
                 .is_some_and(|leaf| leaf.key_id == key_id)
     }
 
-    /// Whether an authority that the listener trusts, or one above its own certificate, has this key.
+    /// Whether an authority that the listener trusts, or one above its own certificate, has this
+    /// key.
     pub(crate) fn has_authority_with_key(&self, key_id: &str) -> bool {
         let tls_configs = self.tls_configs.load();
         let mut certificates = tls_configs.material.trusted_certificates();
@@ -183,7 +192,8 @@ impl Keyring {
             .any(|certificate| certificate.is_authority && certificate.key_id == key_id)
     }
 
-    /// Rejects a TLS connection whose peer is revoked or no longer trusted. Otherwise it remembers the peer for [`Keyring::close_untrusted`].
+    /// Rejects a TLS connection whose peer is revoked or no longer trusted. Otherwise it remembers
+    /// the peer for [`Keyring::close_untrusted`].
     ///
     /// Returns the stream, and the peer's certificate if it has shown one.
     pub(crate) fn admit(
@@ -204,7 +214,8 @@ impl Keyring {
             socket: connection.socket(),
         });
 
-        // The check comes second, so that a change during the handshake is noticed here or by the next `close_untrusted`.
+        // The check comes second, so that a change during the handshake is noticed here or by the
+        // next `close_untrusted`.
         self.peers.add(&peer);
         if !self.trusts_peer(&peer) {
             let reason = format!(
@@ -216,12 +227,14 @@ impl Keyring {
         Ok((connection.into_stream(Some(peer)), Some(certificate)))
     }
 
-    /// Closes the connections of peers that a handshake would now reject, and returns how many those were.
+    /// Closes the connections of peers that a handshake would now reject, and returns how many
+    /// those were.
     pub(crate) fn close_untrusted(&self) -> usize {
         self.peers.close_rejected(|peer| self.trusts_peer(peer))
     }
 
-    /// Whether a peer's certificate is not revoked, and the current truststore for its role trusts it.
+    /// Whether a peer's certificate is not revoked, and the current truststore for its role trusts
+    /// it.
     fn trusts_peer(&self, peer: &Peer) -> bool {
         let tls_configs = self.tls_configs.load();
         let material = match (peer.role, &tls_configs.for_nodes) {
@@ -237,7 +250,8 @@ impl Keyring {
 pub(crate) struct NodeDialer(pub(crate) Arc<Keyring>);
 
 impl Handshake for NodeDialer {
-    /// Runs the client's side of TLS towards another node with this node's current certificate, and checks that the peer is not revoked.
+    /// Runs the client's side of TLS towards another node with this node's current certificate, and
+    /// checks that the peer is not revoked.
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
         let keyring = self.0.clone();
         let host = host.to_owned();
@@ -254,7 +268,8 @@ impl Handshake for NodeDialer {
     }
 }
 
-/// Reads the raw bytes of a listener's keystore, its truststore and the cluster's CA, to notice a change. A store that cannot be read counts as `None`.
+/// Reads the raw bytes of a listener's keystore, its truststore and the cluster's CA, to notice a
+/// change. A store that cannot be read counts as `None`.
 fn read_store_contents(
     env: &Env,
     settings: &TlsSettings,
@@ -269,7 +284,9 @@ fn read_store_contents(
 }
 
 impl TlsConfigs {
-    /// Reads a listener's keystore and truststore, and builds its TLS configurations for each kind of peer. With `keys`, it takes the key and the certificates from there instead of the keystore. `authority` is the cluster's CA, if that manages the listener.
+    /// Reads a listener's keystore and truststore, and builds its TLS configurations for each kind
+    /// of peer. With `keys`, it takes the key and the certificates from there instead of the
+    /// keystore. `authority` is the cluster's CA, if that manages the listener.
     fn new(
         env: &Env,
         settings: &TlsSettings,
@@ -284,7 +301,8 @@ impl TlsConfigs {
             ..settings.clone()
         };
 
-        // With the cluster's own CA, nodes trust that CA alone. It issues server certificates only to nodes, so any host will do.
+        // With the cluster's own CA, nodes trust that CA alone. It issues server certificates only
+        // to nodes, so any host will do.
         let node_settings = match cluster_ca {
             Some(trust) => TlsSettings {
                 truststore: Some(trust),
@@ -301,7 +319,8 @@ impl TlsConfigs {
         Ok(TlsConfigs {
             for_clients: material.server_config(client_auth)?,
             without_client_auth: material.server_config(ClientAuth::None)?,
-            // Protocols other than Kafka check for a missing certificate after the handshake, so they never require one here.
+            // Protocols other than Kafka check for a missing certificate after the handshake, so
+            // they never require one here.
             for_front_ends: material.server_config(match client_auth {
                 ClientAuth::None => ClientAuth::None,
                 ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,
@@ -313,7 +332,9 @@ impl TlsConfigs {
 }
 
 impl NodeConfigs {
-    /// Builds both sides' TLS configurations for connections between nodes, with the key and certificates of `keys`. `None` without a truststore, because other nodes could not be checked.
+    /// Builds both sides' TLS configurations for connections between nodes, with the key and
+    /// certificates of `keys`. `None` without a truststore, because other nodes could not be
+    /// checked.
     fn new(
         env: &Env,
         settings: &TlsSettings,

@@ -1,7 +1,8 @@
 //! Protects one node: TLS and certificates, logins, permission checks, quotas, the audit log.
 //!
-//! Front ends ask the [`SecurityGuard`]. It admits connections, turns credentials into a [`Caller`], and decides what
-//! that caller may do. The users and ACLs themselves are cluster metadata (`access::Policy`).
+//! Front ends ask the [`SecurityGuard`]. It admits connections, turns credentials into a
+//! [`Caller`], and decides what that caller may do. The users and ACLs themselves are cluster
+//! metadata (`access::Policy`).
 //!
 //! Deliberately absent: protocols, and which request needs which permission.
 

@@ -1,7 +1,7 @@
 //! `ssl.principal.mapping.rules`: from the subject of a certificate to the name of a user.
 //!
-//! Rules are `RULE:pattern/replacement/`, with `L` or `U` behind it to change the case, or `DEFAULT`. The first
-//! one whose pattern matches the whole subject counts.
+//! Rules are `RULE:pattern/replacement/`, with `L` or `U` behind it to change the case, or
+//! `DEFAULT`. The first one whose pattern matches the whole subject counts.
 
 use regex_lite::Regex;
 
@@ -18,7 +18,8 @@ struct MappingRule {
 }
 
 impl PrincipalMapping {
-    /// Parses the value of `ssl.principal.mapping.rules`. `DEFAULT` becomes a rule that keeps the whole subject.
+    /// Parses the value of `ssl.principal.mapping.rules`. `DEFAULT` becomes a rule that keeps the
+    /// whole subject.
     pub(crate) fn parse(text: &str) -> Result<PrincipalMapping, SetupError> {
         let regex =
             |text: &str| Regex::new(text).map_err(with_context("ssl.principal.mapping.rules"));
@@ -41,7 +42,8 @@ impl PrincipalMapping {
                     .get(index)
                     .map_or(default, |capture| capture.as_str())
             };
-            // In Java, letters may follow the number of a group. Here they would be part of its name, so `$1` becomes `${1}`.
+            // In Java, letters may follow the number of a group. Here they would be part of its
+            // name, so `$1` becomes `${1}`.
             let replacement = group_reference.replace_all(capture_or(2, "$0"), "$${$1}");
             rules.push(MappingRule {
                 pattern: regex(&format!("^(?:{})$", capture_or(1, ".*")))?,
@@ -57,7 +59,8 @@ impl PrincipalMapping {
         Ok(PrincipalMapping(rules))
     }
 
-    /// The user name for a certificate's subject, by the first matching rule. `None` if no rule matches, or the name is empty.
+    /// The user name for a certificate's subject, by the first matching rule. `None` if no rule
+    /// matches, or the name is empty.
     pub(crate) fn user_of(&self, subject: &str) -> Option<String> {
         let rule = self.0.iter().find(|rule| rule.pattern.is_match(subject))?;
         Some((rule.case)(

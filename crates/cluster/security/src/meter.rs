@@ -44,7 +44,9 @@ impl<K> Default for TokenBuckets<K> {
 }
 
 impl<K: Hash + Eq> TokenBuckets<K> {
-    /// Charges `amount` to the bucket of `key`, which drains at `rate` per second. Returns how long the client has to wait to stay within that rate. If that is above `delay_max`, nothing is charged.
+    /// Charges `amount` to the bucket of `key`, which drains at `rate` per second. Returns how long
+    /// the client has to wait to stay within that rate. If that is above `delay_max`, nothing is
+    /// charged.
     pub(crate) fn charge(
         &mut self,
         key: K,
@@ -66,7 +68,8 @@ impl<K: Hash + Eq> TokenBuckets<K> {
         let bucket = self.buckets.entry(key).or_default();
         let level = bucket.level_at(now) + amount;
 
-        // The burst is at least 1, so that a rate below 1 per second still lets a single unit through.
+        // The burst is at least 1, so that a rate below 1 per second still lets a single unit
+        // through.
         let excess = level - (rate * BURST_SECONDS).max(1.0);
         let delay =
             Duration::try_from_secs_f64((excess / rate).min(PAUSE_SECONDS_MAX)).unwrap_or_default();

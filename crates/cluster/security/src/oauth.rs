@@ -1,7 +1,8 @@
 //! The issuer of bearer tokens: reads its public keys, and checks tokens with them.
 //!
-//! The keys come from the place that the settings name, or from where that redirects. Nothing in a token makes the
-//! broker connect anywhere else. If the issuer cannot be reached, the keys that are known stay in use.
+//! The keys come from the place that the settings name, or from where that redirects. Nothing in a
+//! token makes the broker connect anywhere else. If the issuer cannot be reached, the keys that are
+//! known stay in use.
 
 pub(crate) mod endpoint;
 mod token;
@@ -40,7 +41,8 @@ enum KeySource {
 }
 
 impl TokenIssuer {
-    /// Checks the URL of the OAuth issuer's public keys (JWKS). A file is read at once, and a server only when the first token is checked.
+    /// Checks the URL of the OAuth issuer's public keys (JWKS). A file is read at once, and a
+    /// server only when the first token is checked.
     pub(crate) async fn open(
         env: &Env,
         settings: &OauthSettings,
@@ -89,7 +91,8 @@ impl TokenIssuer {
         Ok(issuer)
     }
 
-    /// Checks a bearer token, and returns its claims. If no cached key has signed it, reads the issuer's keys again and retries, because the issuer may have a new one.
+    /// Checks a bearer token, and returns its claims. If no cached key has signed it, reads the
+    /// issuer's keys again and retries, because the issuer may have a new one.
     pub(crate) async fn check(&self, token: &str) -> Result<Claims, TokenRejection> {
         let check = || {
             self.keys
@@ -106,7 +109,8 @@ impl TokenIssuer {
             Err(TokenRejection::Signature) => {
                 let wait_started_at = self.env.clock.monotonic();
                 let mut read_at = self.read_at.lock().await;
-                // Without any keys, read them now, unless another login has begun to read them while this one waited.
+                // Without any keys, read them now, unless another login has begun to read them
+                // while this one waited.
                 let age_max = if self.keys.load().is_empty() {
                     self.env.clock.monotonic().saturating_sub(wait_started_at)
                 } else {
@@ -119,7 +123,8 @@ impl TokenIssuer {
         check()
     }
 
-    /// Reads the issuer's keys again, unless the last attempt at `read_at` is younger than `age_max`. After a failure, the cached keys stay.
+    /// Reads the issuer's keys again, unless the last attempt at `read_at` is younger than
+    /// `age_max`. After a failure, the cached keys stay.
     #[env::boxed]
     async fn refresh_keys(&self, read_at: &mut Option<Duration>, age_max: Duration) {
         let now = self.env.clock.monotonic();
@@ -137,7 +142,8 @@ impl TokenIssuer {
         }
     }
 
-    /// Reads the issuer's key set (JWKS) from its file or server, and replaces the cached keys. Skips a byte order mark.
+    /// Reads the issuer's key set (JWKS) from its file or server, and replaces the cached keys.
+    /// Skips a byte order mark.
     async fn read_keys(&self) -> Result<(), HttpError> {
         let json = match &self.key_source {
             KeySource::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
@@ -158,7 +164,8 @@ impl TokenIssuer {
     }
 }
 
-/// The `host:port` of a URL from which keys may be read. `None` for plain HTTP to another machine, unless `allows_insecure`.
+/// The `host:port` of a URL from which keys may be read. `None` for plain HTTP to another machine,
+/// unless `allows_insecure`.
 fn permitted_address(url: &Uri, allows_insecure: bool) -> Option<String> {
     let is_local = |address: &String| {
         Listener::parse(&format!("http://{address}")).is_some_and(|listener| listener.is_loopback())
@@ -167,7 +174,8 @@ fn permitted_address(url: &Uri, allows_insecure: bool) -> Option<String> {
         .filter(|address| url.scheme_str() == Some("https") || allows_insecure || is_local(address))
 }
 
-/// Resolves a `Location` header against `url`. `None` if it changes the scheme, which Kafka does not follow either.
+/// Resolves a `Location` header against `url`. `None` if it changes the scheme, which Kafka does
+/// not follow either.
 fn resolve_redirect(url: &Uri, location: &str) -> Option<Uri> {
     let scheme = url.scheme_str()?;
     let authority = url.authority()?;
@@ -187,7 +195,8 @@ fn resolve_redirect(url: &Uri, location: &str) -> Option<Uri> {
         .filter(|next: &Uri| next.scheme() == url.scheme())
 }
 
-/// Downloads an issuer's key set (JWKS), and follows up to [`REDIRECTS_MAX`] redirects. Each URL needs TLS, unless it is local or `allows_insecure`.
+/// Downloads an issuer's key set (JWKS), and follows up to [`REDIRECTS_MAX`] redirects. Each URL
+/// needs TLS, unless it is local or `allows_insecure`.
 async fn download_keys(env: &Env, mut url: Uri, allows_insecure: bool) -> Result<Bytes, HttpError> {
     for _ in 0..=REDIRECTS_MAX {
         permitted_address(&url, allows_insecure).ok_or_else(|| format!("{url} has no TLS"))?;

@@ -1,4 +1,5 @@
-//! Counts what the users of a node share, such as connections, and keeps each within its [`access::share`].
+//! Counts what the users of a node share, such as connections, and keeps each within its
+//! [`access::share`].
 
 use std::sync::Arc;
 
@@ -20,14 +21,15 @@ pub struct PoolReservation {
 }
 
 impl ResourcePool {
-    /// Takes `amount` for a caller. `None` if that would exceed `max` in total, or the per-user limit. Callers without a login have no
-    /// per-user limit.
+    /// Takes `amount` for a caller. `None` if that would exceed `max` in total, or the per-user
+    /// limit. Callers without a login have no per-user limit.
     #[must_use]
     pub fn take(&self, caller: &Caller, amount: usize, max: usize) -> Option<PoolReservation> {
         self.take_for(caller.user().cloned(), amount, max)
     }
 
-    /// Takes `amount` for `owner`. `None` if that would exceed `max` in total, or the per-user limit.
+    /// Takes `amount` for `owner`. `None` if that would exceed `max` in total, or the per-user
+    /// limit.
     #[must_use]
     pub fn take_for(
         &self,
@@ -43,7 +45,9 @@ impl ResourcePool {
         reservation.resize(amount, max).then_some(reservation)
     }
 
-    /// Reserves `amount` for the user `owner`. `None` if that would exceed `max` in total, or the per-user limit. A user's first reservation ignores both, so the calling code has to check another limit afterwards.
+    /// Reserves `amount` for the user `owner`. `None` if that would exceed `max` in total, or the
+    /// per-user limit. A user's first reservation ignores both, so the calling code has to check
+    /// another limit afterwards.
     #[must_use]
     pub fn take_at_least_once(
         &self,
@@ -66,7 +70,8 @@ impl ResourcePool {
 }
 
 impl PoolReservation {
-    /// Changes the reserved amount to `amount`. Returns false, and changes nothing, if the pool's `max` or the per-user limit forbids that.
+    /// Changes the reserved amount to `amount`. Returns false, and changes nothing, if the pool's
+    /// `max` or the per-user limit forbids that.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
         let mut usage = self.pool.0.lock();
         let owner = self.owner.as_deref();

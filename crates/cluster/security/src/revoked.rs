@@ -1,6 +1,7 @@
 //! The keys whose certificates no longer count, for clients and nodes alike.
 //!
-//! The cluster metadata has the list. A starting node talks to other nodes before it has read that, so the security directory has a copy.
+//! The cluster metadata has the list. A starting node talks to other nodes before it has read that,
+//! so the security directory has a copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ impl RevokedKeys {
         self.0.load().contains_key(key_id)
     }
 
-    /// Writes the revoked key ids to the security directory, for a start that has not read the metadata yet. Creates no file while there are none.
+    /// Writes the revoked key ids to the security directory, for a start that has not read the
+    /// metadata yet. Creates no file while there are none.
     pub(crate) fn save(&self, env: &Env, security_dir: &SecurityDir) -> Result<(), SetupError> {
         let path = security_dir.revoked_keys_file();
         let text: String = self

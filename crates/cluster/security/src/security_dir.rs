@@ -1,6 +1,7 @@
 //! The directory `security` in a node's data directory, and the names of its files.
 //!
-//! Each file is replaced as a whole. A key shares its file with its certificate, so a crash never leaves a mismatched pair.
+//! Each file is replaced as a whole. A key shares its file with its certificate, so a crash never
+//! leaves a mismatched pair.
 
 use std::path::{Path, PathBuf};
 
@@ -41,17 +42,20 @@ impl SecurityDir {
         self.0.join("audit.log")
     }
 
-    /// The key and the certificate of the authority that signs, followed by the other trusted authorities.
+    /// The key and the certificate of the authority that signs, followed by the other trusted
+    /// authorities.
     pub(crate) fn ca_key_file(&self) -> PathBuf {
         self.0.join("ca-key.pem")
     }
 
-    /// The value of `cluster.authority.location` at the last start, for the commands that have only this directory.
+    /// The value of `cluster.authority.location` at the last start, for the commands that have only
+    /// this directory.
     pub(crate) fn ca_location_file(&self) -> PathBuf {
         self.0.join("ca-location")
     }
 
-    /// A copy of the revoked keys in the metadata. A starting node uses it until it has read the metadata.
+    /// A copy of the revoked keys in the metadata. A starting node uses it until it has read the
+    /// metadata.
     pub(crate) fn revoked_keys_file(&self) -> PathBuf {
         self.0.join("revoked-keys")
     }
@@ -87,7 +91,8 @@ pub(crate) enum ReadableBy {
     Everybody,
 }
 
-/// Writes a file, unless it has this content already. Skipping the write lets a node start on a full disk.
+/// Writes a file, unless it has this content already. Skipping the write lets a node start on a
+/// full disk.
 pub(crate) fn write_if_changed(
     env: &Env,
     path: &Path,

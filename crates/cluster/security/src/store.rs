@@ -20,7 +20,8 @@ pub(crate) struct StoreContents {
 }
 
 impl StoreContents {
-    /// Reads a keystore or truststore in PEM, DER or PKCS#12, and detects the format from its content. Fails if it has no certificate.
+    /// Reads a keystore or truststore in PEM, DER or PKCS#12, and detects the format from its
+    /// content. Fails if it has no certificate.
     pub(crate) fn load(
         env: &Env,
         store: &KeyStoreSource,
@@ -36,7 +37,8 @@ impl StoreContents {
                 key: None,
                 certificates: vec![der.to_vec().into()],
             }),
-            // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite form.
+            // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite
+            // form.
             (KeyStoreSource::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
                 StoreContents::from_pkcs12(der, password)
             }
@@ -53,7 +55,8 @@ impl StoreContents {
         Ok(contents)
     }
 
-    /// Parses the certificates and the private key in PEM text. `password` decrypts an encrypted key.
+    /// Parses the certificates and the private key in PEM text. `password` decrypts an encrypted
+    /// key.
     fn from_pem(text: &[u8], password: &Secret) -> Result<StoreContents, String> {
         // Without the zero bytes, PEM in UTF-16 is ASCII.
         let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
@@ -110,7 +113,8 @@ fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, &'st
     Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
 }
 
-/// Reads the bytes of a keystore or truststore. A directory stands for its files `tls.key` and `tls.crt`, which is how Kubernetes mounts a TLS secret.
+/// Reads the bytes of a keystore or truststore. A directory stands for its files `tls.key` and
+/// `tls.crt`, which is how Kubernetes mounts a TLS secret.
 pub(crate) fn read(env: &Env, store: &KeyStoreSource) -> Result<Secret, SetupError> {
     match store {
         KeyStoreSource::Text(text) => Ok(text.clone()),

@@ -1,4 +1,5 @@
-//! The wait of a client that has exceeded its quota. It ends early once the quota is raised or removed.
+//! The wait of a client that has exceeded its quota. It ends early once the quota is raised or
+//! removed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -53,7 +54,8 @@ struct ThrottleState {
 }
 
 impl ClientThrottle {
-    /// Begins to throttle a client for `length`. The wait runs in steps, so that it can end early if the quota is raised.
+    /// Begins to throttle a client for `length`. The wait runs in steps, so that it can end early
+    /// if the quota is raised.
     #[must_use]
     pub fn new(quota: ClientQuota, length: Duration) -> ClientThrottle {
         let step = length.min(QUOTA_CHECK_INTERVAL);
@@ -64,7 +66,8 @@ impl ClientThrottle {
         }))
     }
 
-    /// `Ready` once the throttle time is over, and ever after. Looks at the quota after each step, and shortens the wait if the quota has been raised.
+    /// `Ready` once the throttle time is over, and ever after. Looks at the quota after each step,
+    /// and shortens the wait if the quota has been raised.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let ThrottleState {
             quota,

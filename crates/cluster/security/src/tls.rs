@@ -1,8 +1,8 @@
 //! TLS on rustls: the configurations of both sides, and outgoing connections.
 //!
-//! Nodes use the same ports as clients. They name their purpose in the handshake (ALPN), so that the server can
-//! demand a certificate from them alone. Sessions are not resumed: every connection shows a certificate that is
-//! valid now.
+//! Nodes use the same ports as clients. They name their purpose in the handshake (ALPN), so that
+//! the server can demand a certificate from them alone. Sessions are not resumed: every connection
+//! shows a certificate that is valid now.
 
 mod peers;
 pub(crate) mod renewal;
@@ -66,14 +66,16 @@ pub(crate) struct TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Reads the keystore and the truststore, and selects the enabled versions and cipher suites. An empty list enables all.
+    /// Reads the keystore and the truststore, and selects the enabled versions and cipher suites.
+    /// An empty list enables all.
     pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<TlsMaterial, SetupError> {
         let is_enabled = |list: &[String], name: &str| {
             list.is_empty() || list.iter().any(|enabled| enabled == name)
         };
         let mut provider = provider();
         provider.cipher_suites.retain(|suite| {
-            // rustls spells the suites of TLS 1.3 `TLS13_…`, and the settings use the standard `TLS_…`.
+            // rustls spells the suites of TLS 1.3 `TLS13_…`, and the settings use the standard
+            // `TLS_…`.
             is_enabled(
                 &settings.suites,
                 &format!("{:?}", suite.suite()).replace("TLS13", "TLS"),
@@ -157,7 +159,8 @@ impl TlsMaterial {
         })
     }
 
-    /// Builds the server's TLS configuration for clients. `client_auth` says whether it asks for their certificates.
+    /// Builds the server's TLS configuration for clients. `client_auth` says whether it asks for
+    /// their certificates.
     pub(crate) fn server_config(
         &self,
         client_auth: ClientAuth,
@@ -204,7 +207,8 @@ impl TlsMaterial {
             .unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))
     }
 
-    /// Whether a peer's certificate comes from one of the trusted CAs, or is itself in the truststore. It is checked as of its handshake, so that mere expiry closes no connection.
+    /// Whether a peer's certificate comes from one of the trusted CAs, or is itself in the
+    /// truststore. It is checked as of its handshake, so that mere expiry closes no connection.
     pub(crate) fn trusts(&self, peer: &Peer) -> bool {
         let Some((leaf, issuers)) = peer.chain.split_first() else {
             return false;
@@ -230,14 +234,16 @@ impl TlsMaterial {
                 .is_ok()
     }
 
-    /// The authorities in the truststore. Unlike a client, a server never trusts those of the operating system.
+    /// The authorities in the truststore. Unlike a client, a server never trusts those of the
+    /// operating system.
     fn truststore_roots(&self) -> Arc<RootCertStore> {
         self.roots
             .clone()
             .unwrap_or_else(|| Arc::new(RootCertStore::empty()))
     }
 
-    /// Builds a server's configuration that checks client certificates with `verifier`, and never resumes a session.
+    /// Builds a server's configuration that checks client certificates with `verifier`, and never
+    /// resumes a session.
     fn server_config_with_verifier(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
@@ -257,7 +263,8 @@ impl TlsMaterial {
         Ok(Arc::new(config))
     }
 
-    /// Builds the client's TLS configuration, which offers the protocol `alpn`. Without a truststore it trusts the CAs of the operating system.
+    /// Builds the client's TLS configuration, which offers the protocol `alpn`. Without a
+    /// truststore it trusts the CAs of the operating system.
     pub(crate) fn client_config(
         &self,
         alpn: Option<&[u8]>,
@@ -269,7 +276,8 @@ impl TlsMaterial {
         self.client_config_with_trust(Trust::Roots(roots), alpn)
     }
 
-    /// Builds a client's TLS configuration that checks servers against `trust`, and offers the protocol `alpn`.
+    /// Builds a client's TLS configuration that checks servers against `trust`, and offers the
+    /// protocol `alpn`.
     fn client_config_with_trust(
         &self,
         trust: Trust,
@@ -357,7 +365,8 @@ pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupErro
     ))
 }
 
-/// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
+/// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of
+/// the operating system.
 pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, SetupError> {
     let trust = authorities.map(|path| KeyStoreSource::File(path.to_owned(), Secret::default()));
     dial_with_tls(
@@ -369,7 +378,8 @@ pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, Setup
     )
 }
 
-/// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
+/// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster
+/// answers only such peers.
 pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
     Ok(env_with_handshake(
         env,
@@ -377,7 +387,8 @@ pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError
     ))
 }
 
-/// A copy of `env` for joining a cluster. Its outgoing TLS connections trust only the CA with this fingerprint, and check no host name.
+/// A copy of `env` for joining a cluster. Its outgoing TLS connections trust only the CA with this
+/// fingerprint, and check no host name.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
     let material = TlsMaterial::load(
         env,
@@ -403,7 +414,8 @@ pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
         .await
 }
 
-/// Connects to the first address of a host that accepts, without the TLS handshake that `env` may have.
+/// Connects to the first address of a host that accepts, without the TLS handshake that `env` may
+/// have.
 pub(crate) async fn connect_plain(env: &Env, host_and_port: &str) -> io::Result<Stream> {
     let mut last_error = io::ErrorKind::NotFound.into();
     for address in env.net.resolve(host_and_port).await? {
@@ -415,7 +427,8 @@ pub(crate) async fn connect_plain(env: &Env, host_and_port: &str) -> io::Result<
     Err(last_error)
 }
 
-/// The authorities of the operating system. A system without any, such as the container image, gets those of Mozilla.
+/// The authorities of the operating system. A system without any, such as the container image, gets
+/// those of Mozilla.
 fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

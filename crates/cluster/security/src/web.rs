@@ -49,7 +49,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Opens an HTTP/1.1 connection to the server of `url`, through the proxy in `HTTPS_PROXY` if that applies. Sends no request yet.
+    /// Opens an HTTP/1.1 connection to the server of `url`, through the proxy in `HTTPS_PROXY` if
+    /// that applies. Sends no request yet.
     #[env::boxed]
     pub async fn open(env: &Env, url: &Uri) -> Result<Connection, HttpError> {
         let address = address(url).ok_or("the URL is neither http nor https")?;
@@ -116,7 +117,8 @@ impl Connection {
 pub async fn read_body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut body = Limited::new(response.into_body(), bytes_max);
     let declared_len = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    // Each part is copied while it is in the processor's cache, and the connection can reuse its buffer.
+    // Each part is copied while it is in the processor's cache, and the connection can reuse its
+    // buffer.
     let mut bytes = Vec::with_capacity(declared_len.min(RESERVED_BYTES_MAX));
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));

@@ -1,7 +1,8 @@
 //! The requests of the command line, which reaches a node only through its Kafka listener.
 //!
-//! A request is a JSON object with one name, inside an Envelope request. Its handler calls operations of an [`Agent`], which
-//! check the permissions. The routes of the HTTP API call the same operations.
+//! A request is a JSON object with one name, inside an Envelope request. Its handler calls
+//! operations of an [`Agent`], which check the permissions. The routes of the HTTP API call the
+//! same operations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     /// Its name in JSON, which never changes.
     const NAME: &'static str;
 
-    /// Performs the request for the agent's caller. Returns the result, encoded with [`encode_response`].
+    /// Performs the request for the agent's caller. Returns the result, encoded with
+    /// [`encode_response`].
     fn handle(self, agent: Agent) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Encodes the request as the body of an Envelope request.
@@ -46,7 +48,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-/// Encodes a request as the body of an Envelope request: a fixed prefix, then `{name: request}` in JSON.
+/// Encodes a request as the body of an Envelope request: a fixed prefix, then `{name: request}` in
+/// JSON.
 ///
 /// This is [`AdminRequest::encode`] for a caller that cannot name the type of the request.
 pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
@@ -93,7 +96,8 @@ impl Gateway {
             .insert(A::NAME, handler);
     }
 
-    /// Registers the built-in admin handlers, and starts to serve the requests of other nodes and of the command line.
+    /// Registers the built-in admin handlers, and starts to serve the requests of other nodes and
+    /// of the command line.
     ///
     /// Attach all protocols before calling this.
     pub fn start_serving(self: &Arc<Gateway>) {
@@ -126,7 +130,8 @@ impl Gateway {
     }
 }
 
-/// Decodes a request of the form `{name: arguments}`, and calls the handler for its name. Fails if there is no such handler.
+/// Decodes a request of the form `{name: arguments}`, and calls the handler for its name. Fails if
+/// there is no such handler.
 fn dispatch_request(
     gateway: Arc<Gateway>,
     caller: Caller,
@@ -236,7 +241,8 @@ impl AdminRequest for Accounts {
     }
 }
 
-/// [`Agent::handle_backup_request`]. A successful response is binary, marked by a leading zero byte, because JSON would make it four times as large.
+/// [`Agent::handle_backup_request`]. A successful response is binary, marked by a leading zero
+/// byte, because JSON would make it four times as large.
 impl AdminRequest for BackupRequest {
     const NAME: &'static str = "backup";
 

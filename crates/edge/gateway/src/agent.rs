@@ -1,5 +1,5 @@
-//! Acts on behalf of one caller: checks its permissions, enforces its quotas and writes its audit log entries.
-//! The operations are in `operations`.
+//! Acts on behalf of one caller: checks its permissions, enforces its quotas and writes its audit
+//! log entries. The operations are in `operations`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::error::{Error, Kind, Result, incomplete_response};
 use crate::flow::WriteFlow;
 use crate::gateway::Gateway;
 
-/// A client of the cluster that acts on behalf of one caller, subject to that caller's ACLs and quotas.
+/// A client of the cluster that acts on behalf of one caller, subject to that caller's ACLs and
+/// quotas.
 #[derive(Clone)]
 pub struct Agent {
     pub(crate) gateway: Arc<Gateway>,
@@ -24,8 +25,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Creates an agent, and records its user and client id on the current task's connection, where operators see them.
-    /// Quotas and traces use the client id `client_id`.
+    /// Creates an agent, and records its user and client id on the current task's connection, where
+    /// operators see them. Quotas and traces use the client id `client_id`.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, caller: Caller, client_id: Arc<str>) -> Agent {
         if let Some(user) = caller.user() {
@@ -79,7 +80,8 @@ impl Agent {
         LogoutWatcher::for_caller(self.gateway.guard(), &self.caller)
     }
 
-    /// Creates an empty memory reservation for messages of `topic` that are being delivered to the caller.
+    /// Creates an empty memory reservation for messages of `topic` that are being delivered to the
+    /// caller.
     #[must_use]
     pub fn new_delivery_reservation(&self, topic: &str) -> DeliveryReservation {
         self.gateway
@@ -88,7 +90,8 @@ impl Agent {
             .new_reservation_for(self.caller().principal(), topic)
     }
 
-    /// Fails unless the ACLs allow the caller `action` on `resource`. A denial goes to the audit log.
+    /// Fails unless the ACLs allow the caller `action` on `resource`. A denial goes to the audit
+    /// log.
     ///
     /// A permitted read or write of a topic is recorded in the activity of the caller's connection.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
@@ -111,8 +114,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Fails if an ACL denies the caller an action on a topic that the broker uses on the caller's behalf.
-    /// Such an action needs no ACL that allows it.
+    /// Fails if an ACL denies the caller an action on a topic that the broker uses on the caller's
+    /// behalf. Such an action needs no ACL that allows it.
     pub fn require_not_denied(&self, action: Action, topic: &str) -> Result<()> {
         match self
             .gateway
@@ -124,12 +127,14 @@ impl Agent {
         }
     }
 
-    /// Fails if an ACL denies the caller writes to the dead-letter topic of a group that uses leases.
+    /// Fails if an ACL denies the caller writes to the dead-letter topic of a group that uses
+    /// leases.
     pub fn require_dead_lettering(&self, group: &str) -> Result<()> {
         self.require_not_denied(Action::Write, &self.dead_letter_topic_of(group))
     }
 
-    /// Whether the caller may send a group's messages to its dead-letter topic. That needs no ACL that allows it, so only a denial prevents it. Writes nothing to the audit log.
+    /// Whether the caller may send a group's messages to its dead-letter topic. That needs no ACL
+    /// that allows it, so only a denial prevents it. Writes nothing to the audit log.
     #[must_use]
     pub fn may_dead_letter(&self, group: &str) -> bool {
         let guard = self.gateway.guard();
@@ -143,7 +148,8 @@ impl Agent {
                 .is_none()
     }
 
-    /// The dead-letter topic of a group: the configured one, or else the broker's default name for it.
+    /// The dead-letter topic of a group: the configured one, or else the broker's default name for
+    /// it.
     fn dead_letter_topic_of(&self, group: &str) -> Arc<str> {
         let group = broker::groups::queue::keyed::group_of(group);
         let configured = self
@@ -163,7 +169,8 @@ impl Agent {
 
     /// Fails unless the caller may read, delete or describe a resource.
     ///
-    /// This guards the look-ups that other operations need. An ACL that denies only Describe must not break those operations.
+    /// This guards the look-ups that other operations need. An ACL that denies only Describe must
+    /// not break those operations.
     pub fn require_visible(&self, resource: Resource<'_>) -> Result<()> {
         if self.is_allowed(Action::Read, resource) || self.is_allowed(Action::Delete, resource) {
             return Ok(());
@@ -171,7 +178,8 @@ impl Agent {
         self.require(Action::Describe, resource)
     }
 
-    /// Fails unless the caller may read, delete or describe a topic. For a group's retry topic, checks the group instead.
+    /// Fails unless the caller may read, delete or describe a topic. For a group's retry topic,
+    /// checks the group instead.
     pub fn require_topic_visible(&self, topic: &str) -> Result<()> {
         let resource = match topic.strip_prefix(RETRY_PREFIX) {
             Some(group) => Resource::group(group),
@@ -180,19 +188,22 @@ impl Agent {
         self.require_visible(resource)
     }
 
-    /// Fails unless the caller has the permission to change a topic. Nobody may change an internal topic.
+    /// Fails unless the caller has the permission to change a topic. Nobody may change an internal
+    /// topic.
     pub fn require_topic_change(&self, action: Action, topic: &str) -> Result<()> {
         self.require(action, Resource::topic(topic))?;
         reject_internal_topic(topic)
     }
 
-    /// Fails unless the caller has a permission on the cluster resource, and this node can serve clients.
+    /// Fails unless the caller has a permission on the cluster resource, and this node can serve
+    /// clients.
     pub fn require_cluster_permission(&self, action: Action) -> Result<()> {
         self.require(action, Resource::CLUSTER)?;
         self.require_node_available()
     }
 
-    /// Fails with `reason`, unless the caller is a super user or the cluster requires no authentication.
+    /// Fails with `reason`, unless the caller is a super user or the cluster requires no
+    /// authentication.
     pub fn require_super_user(&self, reason: &str) -> Result<()> {
         let config = self.gateway.config();
         let is_super_user = config
@@ -206,7 +217,8 @@ impl Agent {
         )
     }
 
-    /// Fails at once if this node cannot serve clients, because their requests would otherwise time out.
+    /// Fails at once if this node cannot serve clients, because their requests would otherwise time
+    /// out.
     pub fn require_node_available(&self) -> Result<()> {
         match self.gateway.unavailable_reason() {
             Some(reason) => Err(Kind::Unavailable.error(reason)),
@@ -214,7 +226,8 @@ impl Agent {
         }
     }
 
-    /// Counts `amount` against the caller's quota. Returns the throttle time, which is zero if the quota is not exceeded.
+    /// Counts `amount` against the caller's quota. Returns the throttle time, which is zero if the
+    /// quota is not exceeded.
     #[expect(clippy::must_use_candidate, reason = "a later call may take the pause")]
     pub fn charge_quota(&self, kind: QuotaKind, amount: usize) -> Duration {
         self.gateway
@@ -222,7 +235,8 @@ impl Agent {
             .charge(&self.caller, &self.client_id, kind, amount as f64)
     }
 
-    /// Counts `amount` against the caller's quota. If the quota is exceeded, returns a future that waits for the throttle time.
+    /// Counts `amount` against the caller's quota. If the quota is exceeded, returns a future that
+    /// waits for the throttle time.
     #[must_use]
     pub fn charge_quota_and_get_pause(
         &self,
@@ -268,7 +282,8 @@ impl Agent {
         Ok(timeout - throttle_time)
     }
 
-    /// Executes an admin operation as the caller, and sleeps afterwards if it has exceeded the caller's mutation quota.
+    /// Executes an admin operation as the caller, and sleeps afterwards if it has exceeded the
+    /// caller's mutation quota.
     pub async fn execute<O>(&self, operation: O, mode: ExecutionMode) -> Result<O::Output>
     where
         O: AdminOperation<Error: Into<Error>>,

@@ -1,4 +1,5 @@
-//! Turns the properties file of a Kafka client into TLS settings and credentials, for the command line and for mirrors.
+//! Turns the properties file of a Kafka client into TLS settings and credentials, for the command
+//! line and for mirrors.
 
 mod error;
 mod file;
@@ -37,9 +38,11 @@ pub struct ClientOverrides<'a> {
     pub cert: Option<&'a Path>,
 }
 
-/// Resolves the connection settings from a client's properties file and `overrides`. Reads the files for TLS.
+/// Resolves the connection settings from a client's properties file and `overrides`. Reads the
+/// files for TLS.
 ///
-/// Returns an `Env` whose connections use TLS if the settings require it, and the SASL credentials if there are any.
+/// Returns an `Env` whose connections use TLS if the settings require it, and the SASL credentials
+/// if there are any.
 pub fn resolve_connection_settings(
     env: &Env,
     file: &ClientFile,
@@ -81,7 +84,8 @@ pub fn resolve_connection_settings(
     ))
 }
 
-/// Builds the SASL credentials. A `user` from the command line overrides the user and password in `file`.
+/// Builds the SASL credentials. A `user` from the command line overrides the user and password in
+/// `file`.
 fn sasl_credentials(
     env: &Env,
     file: &ClientFile,
@@ -111,7 +115,8 @@ fn sasl_credentials(
             file.password().or(password),
         ),
     };
-    // A user named on the command line sends its own token, and not one from the file's OAuth client.
+    // A user named on the command line sends its own token, and not one from the file's OAuth
+    // client.
     if mechanism == Mechanism::OauthBearer && !has_user_override {
         return oauth::oauth_credentials(env, file, user, password);
     }

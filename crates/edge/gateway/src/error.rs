@@ -50,7 +50,8 @@ pub enum Kind {
     Busy,
     /// Something is broken.
     Failed,
-    /// A leader is missing or changing. The gateway retries a request only after this kind of error.
+    /// A leader is missing or changing. The gateway retries a request only after this kind of
+    /// error.
     Unavailable,
     /// The replicas did not respond in time. The operation may have happened.
     TimedOut,
@@ -58,7 +59,8 @@ pub enum Kind {
     Unsupported,
 }
 
-/// The wire code of each error kind. A mirror reads the codes of another cluster, whose release may differ, so they never change.
+/// The wire code of each error kind. A mirror reads the codes of another cluster, whose release may
+/// differ, so they never change.
 const WIRE_CODES: [(Kind, i32); 19] = [
     (Kind::Invalid, 40000),
     (Kind::BadGroup, 40003),
@@ -100,7 +102,8 @@ impl From<Kind> for i32 {
 }
 
 impl From<link::CallError> for Error {
-    /// Classifies a failed call to another node. Only `Unavailable` is retried, so a timeout, a malformed message or an unsupported request gets another kind.
+    /// Classifies a failed call to another node. Only `Unavailable` is retried, so a timeout, a
+    /// malformed message or an unsupported request gets another kind.
     fn from(error: link::CallError) -> Error {
         use link::{CallError, FailureCause, Rejection};
 
@@ -146,7 +149,8 @@ impl Kind {
 
     /// Maps a Kafka error code to a kind.
     ///
-    /// An unknown topic counts as `Unavailable`: callers have found the topic in this node's metadata, so the other node is only behind.
+    /// An unknown topic counts as `Unavailable`: callers have found the topic in this node's
+    /// metadata, so the other node is only behind.
     fn from_kafka_code(code: ErrorCode) -> Kind {
         use ErrorCode as Kafka;
         match code {
@@ -163,7 +167,8 @@ impl Kind {
 }
 
 impl Error {
-    /// Logs and counts the error if a limit caused it. A protocol calls this when it reports the error to its client.
+    /// Logs and counts the error if a limit caused it. A protocol calls this when it reports the
+    /// error to its client.
     pub fn record_if_limit_exceeded(&self, protocol: &'static str) {
         if matches!(self.kind, Kind::TooLarge | Kind::Busy) {
             broker::refusals::record_limit_hit(protocol, &self.message);
@@ -273,7 +278,8 @@ impl From<broker::AlterConfigError> for Error {
     }
 }
 
-/// Retriable: the calling node has the partition in its metadata, so the metadata of one of the two nodes is stale.
+/// Retriable: the calling node has the partition in its metadata, so the metadata of one of the two
+/// nodes is stale.
 impl From<PartitionError> for Error {
     fn from(error: PartitionError) -> Error {
         unavailable(error)
@@ -332,7 +338,8 @@ impl From<SettleError> for Error {
 }
 
 impl From<PendingMessageError> for Error {
-    /// Classifies the failure to store, commit or cancel a message that consumers cannot see yet: a delayed one, or a RocketMQ half (transactional) message.
+    /// Classifies the failure to store, commit or cancel a message that consumers cannot see yet: a
+    /// delayed one, or a RocketMQ half (transactional) message.
     fn from(error: PendingMessageError) -> Error {
         match error {
             PendingMessageError::Append(error) => return error.into(),

@@ -1,8 +1,8 @@
 //! Filters: a list of tags, or a condition in SQL-92 on the properties of a message.
 //!
-//! Only a true condition matches. The rules for missing properties and for mixed types are those of Apache's
-//! `rocketmq-filter`, also where SQL has others. Where Apache fails on a text that is no whole number, the comparison is
-//! one of fractions here, or unknown.
+//! Only a true condition matches. The rules for missing properties and for mixed types are those of
+//! Apache's `rocketmq-filter`, also where SQL has others. Where Apache fails on a text that is no
+//! whole number, the comparison is one of fractions here, or unknown.
 
 mod condition;
 mod like;
@@ -75,7 +75,8 @@ impl Filter {
         }
     }
 
-    /// Parses a RocketMQ filter: an SQL condition, or tags separated by `||`. An empty filter and `*` match every message.
+    /// Parses a RocketMQ filter: an SQL condition, or tags separated by `||`. An empty filter and
+    /// `*` match every message.
     pub(crate) fn parse(Expression { kind, expression }: &Expression) -> Result<Filter> {
         Kind::BadFilter.ensure(
             expression.len() <= FILTER_BYTES_MAX,

@@ -25,7 +25,8 @@ pub enum SearchTerm {
     Key(Vec<u8>),
     /// A message id.
     Id(String),
-    /// A key, a message id, or an id that an application has set. The key index lacks the last of these.
+    /// A key, a message id, or an id that an application has set. The key index lacks the last of
+    /// these.
     Any(String),
 }
 
@@ -45,7 +46,8 @@ pub struct SearchQuery {
 pub struct SearchResult {
     /// The newest matching records, newest first.
     pub messages: Vec<StoredRecord>,
-    /// False if the time ran out before all was searched, a partition failed, or the records were too large for one response.
+    /// False if the time ran out before all was searched, a partition failed, or the records were
+    /// too large for one response.
     pub is_complete: bool,
 }
 
@@ -71,7 +73,8 @@ pub struct SearchPage {
     pub rest: Vec<SearchRange>,
 }
 
-/// The request of the command line. Its response is a [`SearchPage`], or `None` if the topic has no index.
+/// The request of the command line. Its response is a [`SearchPage`], or `None` if the topic has no
+/// index.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FindRequest {
     /// The topic.
@@ -84,10 +87,12 @@ pub struct FindRequest {
 
 /// One step of a search, at the leader of a partition.
 ///
-/// The response's `offset` is the new bound of the range: its end in a backward search, and otherwise its start. The response has `is_early` set if the step has reached its byte limit.
+/// The response's `offset` is the new bound of the range: its end in a backward search, and
+/// otherwise its start. The response has `is_early` set if the step has reached its byte limit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SearchStep {
-    /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
+    /// The topic's name and id. The name alone could refer to a topic that was deleted and created
+    /// again.
     pub topic: (Arc<str>, TopicId),
     pub range: SearchRange,
     pub query: SearchQuery,
@@ -115,7 +120,8 @@ impl SearchTerm {
         }
     }
 
-    /// The offset that this term encodes, if it is a message id that the broker derived from a record in this topic and partition.
+    /// The offset that this term encodes, if it is a message id that the broker derived from a
+    /// record in this topic and partition.
     ///
     /// Such an id ends with the record's timestamp, partition and offset in hexadecimal.
     pub(crate) fn encoded_offset(&self, topic: &str, partition: i32) -> Option<i64> {
@@ -134,7 +140,8 @@ impl SearchTerm {
         (derived_id(topic, partition, offset, timestamp) == id).then_some(offset)
     }
 
-    /// Whether a record has this key or id. `derive_id` computes the id of a record that has no id header.
+    /// Whether a record has this key or id. `derive_id` computes the id of a record that has no id
+    /// header.
     pub(crate) fn matches_record(
         &self,
         record: &Record<'_>,
@@ -153,7 +160,8 @@ impl SearchTerm {
             .last()
         {
             Some(header_id) => header_id == id,
-            // Without an id header, the record has the id that is derived from its position. A copy also matches the id of its original.
+            // Without an id header, the record has the id that is derived from its position. A copy
+            // also matches the id of its original.
             None => {
                 let id = without_checksum(id);
                 let original_ids = header_values(ORIGINAL_ID_HEADER)

@@ -1,7 +1,8 @@
 //! Backpressure for the writes of one client.
 //!
-//! An append is *blocked* while a disk of its partition is full: it is retried without a time limit, as the same batch of the same
-//! producer. The client's connection stops reading when its buffer is full, so the client gets backpressure and loses nothing.
+//! An append is *blocked* while a disk of its partition is full: it is retried without a time
+//! limit, as the same batch of the same producer. The client's connection stops reading when its
+//! buffer is full, so the client gets backpressure and loses nothing.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -65,7 +66,8 @@ impl WriteFlow {
         }))
     }
 
-    /// Creates a tracker for a part of this client's writes. While an append of the child waits for disk space, this one counts as blocked too.
+    /// Creates a tracker for a part of this client's writes. While an append of the child waits for
+    /// disk space, this one counts as blocked too.
     #[must_use]
     pub fn child(&self) -> WriteFlow {
         let router = self.0.router.clone();
@@ -78,13 +80,15 @@ impl WriteFlow {
         }))
     }
 
-    /// Whether an append waits for disk space. The result changes only while the append is polled or dropped.
+    /// Whether an append waits for disk space. The result changes only while the append is polled
+    /// or dropped.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
         self.0.blocked_appends.load(Relaxed) > 0
     }
 
-    /// Runs the final work of a closing connection. Returns `None` after `time_limit`, which restarts while an append is blocked on a full disk.
+    /// Runs the final work of a closing connection. Returns `None` after `time_limit`, which
+    /// restarts while an append is blocked on a full disk.
     pub async fn finish_with_timeout<T>(
         &self,
         time_limit: Duration,
@@ -106,7 +110,8 @@ impl WriteFlow {
         None
     }
 
-    /// Fails once the cluster has fenced this node, because the flow's client may have moved on to another node.
+    /// Fails once the cluster has fenced this node, because the flow's client may have moved on to
+    /// another node.
     pub fn require_not_fenced(&self) -> Result<()> {
         self.0.router.require_epoch(self.0.epoch)
     }
@@ -131,7 +136,8 @@ impl WriteFlow {
         self.write((&topic.name, partition), write).await
     }
 
-    /// Runs a write to a partition. It times out after `CALL_TIME_MAX`, unless a replica's disk is full: then it waits without a limit.
+    /// Runs a write to a partition. It times out after `CALL_TIME_MAX`, unless a replica's disk is
+    /// full: then it waits without a limit.
     pub async fn write<T, F: Future<Output = Result<T>>>(
         &self,
         topic_partition: (&str, i32),
@@ -146,7 +152,8 @@ impl WriteFlow {
                 return outcome;
             }
             if self.has_full_or_failed_disk(topic_partition) {
-                // The write counts as blocked even after space is freed, while the replicas catch up.
+                // The write counts as blocked even after space is freed, while the replicas catch
+                // up.
                 let _blocked = BlockedGuard::new(self);
                 return write.await;
             }

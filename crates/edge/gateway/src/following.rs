@@ -54,7 +54,8 @@ impl InternalClient {
 
     /// Acquires a permit for a lagging subscriber that reads the log by itself, from offset `from`.
     ///
-    /// Reads from tiered storage have separate permits, so they do not delay reads from the local disk.
+    /// Reads from tiered storage have separate permits, so they do not delay reads from the local
+    /// disk.
     pub async fn acquire_catch_up_permit(
         &self,
         partition: PartitionId,
@@ -76,7 +77,8 @@ impl InternalClient {
         permits.acquire().await.ok()
     }
 
-    /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The response's `offset` is the next one to read.
+    /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The
+    /// response's `offset` is the next one to read.
     #[env::boxed]
     pub async fn read(
         &self,
@@ -106,7 +108,8 @@ impl InternalClient {
 
     /// The newest leader epoch in which the offsets of `last_seen_epoch` are still valid.
     ///
-    /// `None` if the log may have been truncated since, by an unclean election or because the topic is not synced. Only the leader knows where.
+    /// `None` if the log may have been truncated since, by an unclean election or because the topic
+    /// is not synced. Only the leader knows where.
     #[must_use]
     pub fn latest_valid_epoch(&self, partition: PartitionId, last_seen_epoch: i32) -> Option<i32> {
         let current_epoch = self.leader_epoch(partition);
@@ -141,7 +144,8 @@ impl InternalClient {
         })
     }
 
-    /// Checks a consumer's position for log truncation, and returns the position at which to resume.
+    /// Checks a consumer's position for log truncation, and returns the position at which to
+    /// resume.
     ///
     /// Fails if only the leader can tell, and it does not respond.
     pub async fn validate_position(&self, position: LogPosition) -> Result<LogPosition> {
@@ -160,7 +164,8 @@ impl InternalClient {
         }
     }
 
-    /// Reads records at a consumer's position and waits up to `max_wait` for the first, or reports that the log may have been truncated.
+    /// Reads records at a consumer's position and waits up to `max_wait` for the first, or reports
+    /// that the log may have been truncated.
     ///
     /// `position` holds the next offset, and the last leader epoch that the consumer has seen.
     #[env::boxed]
@@ -194,7 +199,8 @@ impl InternalClient {
                 require_not_truncated,
             )
             .await;
-        // Check again after the read: a truncation during the wait makes its result invalid, even an error.
+        // Check again after the read: a truncation during the wait makes its result invalid, even
+        // an error.
         match self.latest_valid_epoch(partition, last_seen_epoch) {
             Some(epoch) => Ok(ReadOutcome::Records(response?, epoch)),
             None => Box::pin(self.end_offset_for_epoch(partition, last_seen_epoch))
@@ -203,7 +209,9 @@ impl InternalClient {
         }
     }
 
-    /// Reads a partition once for all subscribers of this node, and reserves memory for the messages. It waits up to `max_wait` for the first record, or reports that the log may have been truncated.
+    /// Reads a partition once for all subscribers of this node, and reserves memory for the
+    /// messages. It waits up to `max_wait` for the first record, or reports that the log may have
+    /// been truncated.
     ///
     /// `position` holds the next offset, and the last leader epoch that the reader has seen.
     #[env::boxed]

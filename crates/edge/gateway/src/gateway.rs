@@ -1,4 +1,5 @@
-//! The gateway of one node: its components, and the state that a protocol may read without a caller.
+//! The gateway of one node: its components, and the state that a protocol may read without a
+//! caller.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::remote::InternalClient;
 use crate::router::Router;
 use crate::surveyor::StatsCollector;
 
-/// The gateway of a node. A node without a listener for a protocol needs it too, to serve the requests of other nodes.
+/// The gateway of a node. A node without a listener for a protocol needs it too, to serve the
+/// requests of other nodes.
 pub struct Gateway {
     pub(crate) broker: Arc<Broker>,
     pub(crate) router: Arc<Router>,
@@ -32,7 +34,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Builds the gateway and registers its handlers for the requests of other nodes. [`Gateway::start_serving`] then starts to serve them.
+    /// Builds the gateway and registers its handlers for the requests of other nodes.
+    /// [`Gateway::start_serving`] then starts to serve them.
     ///
     /// `pipes` are in-process connections to this node's Kafka listener, with a node's permissions.
     #[must_use]
@@ -79,13 +82,15 @@ impl Gateway {
         &self.internal_client
     }
 
-    /// A factory for Kafka clients of this cluster with a node's permissions, for tasks that need Kafka's admin requests.
+    /// A factory for Kafka clients of this cluster with a node's permissions, for tasks that need
+    /// Kafka's admin requests.
     #[must_use]
     pub fn kafka_client_factory(&self) -> KafkaClientFactory {
         KafkaClientFactory(self.kafka_clients.clone())
     }
 
-    /// Stores a protocol's state, which [`Gateway::extension`] finds by its type. The state must not hold a reference to the gateway.
+    /// Stores a protocol's state, which [`Gateway::extension`] finds by its type. The state must
+    /// not hold a reference to the gateway.
     pub fn attach_extension<T: Any + Send + Sync>(&self, extension: &Arc<T>) {
         self.extensions
             .rcu(|attached| [&attached[..], &[extension.clone() as _]].concat());
@@ -103,7 +108,8 @@ impl Gateway {
             .ok()
     }
 
-    /// The value of a type that a protocol has attached. Panics if the protocol is used before it is attached.
+    /// The value of a type that a protocol has attached. Panics if the protocol is used before it
+    /// is attached.
     #[must_use]
     pub fn extension<T: Any + Send + Sync>(&self) -> Arc<T> {
         self.find_extension()
@@ -160,7 +166,8 @@ impl Gateway {
         self.broker.guard()
     }
 
-    /// Changes users, ACLs and revocations. It checks no permission, so the code of a connection uses an [`Agent`](crate::Agent) instead.
+    /// Changes users, ACLs and revocations. It checks no permission, so the code of a connection
+    /// uses an [`Agent`](crate::Agent) instead.
     #[must_use]
     pub fn accounts(&self) -> &broker::Accounts {
         self.broker.accounts()
@@ -249,7 +256,8 @@ impl Gateway {
         self.kafka_clients.topic_by_id(id)
     }
 
-    /// Whether the node has been partitioned from the cluster for so long that its clients should move to another node.
+    /// Whether the node has been partitioned from the cluster for so long that its clients should
+    /// move to another node.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.broker.local_node().is_isolated()

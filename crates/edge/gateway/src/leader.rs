@@ -65,7 +65,8 @@ struct ExpectedMessage {
     owner: Option<String>,
 }
 
-/// Serves gateway requests on this node, as the leader of a partition or the coordinator of a group.
+/// Serves gateway requests on this node, as the leader of a partition or the coordinator of a
+/// group.
 pub(crate) struct RequestHandler {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
@@ -93,7 +94,8 @@ impl RequestHandler {
         }
     }
 
-    /// Registers the handlers for the requests that gateways send to this node, such as appends and reads.
+    /// Registers the handlers for the requests that gateways send to this node, such as appends and
+    /// reads.
     pub(crate) fn register_handlers(self: &Arc<RequestHandler>) {
         let link = self.node.link();
         link.serve(self, |handler, request, context| {
@@ -124,7 +126,8 @@ impl RequestHandler {
         });
     }
 
-    /// Handles a request of the node `sender`. Requests that return messages are limited by the memory pool for responses to that node.
+    /// Handles a request of the node `sender`. Requests that return messages are limited by the
+    /// memory pool for responses to that node.
     async fn handle_request(
         self: Arc<RequestHandler>,
         request: Request,
@@ -135,9 +138,11 @@ impl RequestHandler {
                 let read = || self.dispatch(None, request.clone());
                 Box::pin(self.response_pools.read(sender, Response::messages, read)).await
             }
-            // A lease changes state, so unlike a read it cannot be dropped and repeated when memory is short.
+            // A lease changes state, so unlike a read it cannot be dropped and repeated when memory
+            // is short.
             Request::Lease { .. } => {
-                // The async block defers the start of the lease's duration until memory is available.
+                // The async block defers the start of the lease's duration until memory is
+                // available.
                 let acquire = async { self.dispatch(None, request).await };
                 Box::pin(self.response_pools.lease(sender, acquire)).await
             }
@@ -161,7 +166,8 @@ impl RequestHandler {
             .leader_partition(*partition_index)?)
     }
 
-    /// Dispatches a request to its handler. With an `owner`, a request that ends a half message or cancels a delayed one touches only that owner's message.
+    /// Dispatches a request to its handler. With an `owner`, a request that ends a half message or
+    /// cancels a delayed one touches only that owner's message.
     fn dispatch(&self, owner: Option<String>, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
             Request::AsOwner {

@@ -1,10 +1,13 @@
-//! Gives every protocol access to the whole cluster from any node: authorization, routing and storage. Protocols own all other decisions.
+//! Gives every protocol access to the whole cluster from any node: authorization, routing and
+//! storage. Protocols own all other decisions.
 //!
-//! A connection gets an [`Agent`], whose operations check the caller's permissions. A protocol's background tasks get the
-//! [`InternalClient`], which has a node's permissions. Both send requests, which the [`Router`] takes to a leader, over the link if that is
-//! another node. A protocol adds its own requests with [`Rpc`] and [`admin::AdminRequest`].
+//! A connection gets an [`Agent`], whose operations check the caller's permissions. A protocol's
+//! background tasks get the [`InternalClient`], which has a node's permissions. Both send requests,
+//! which the [`Router`] takes to a leader, over the link if that is another node. A protocol adds
+//! its own requests with [`Rpc`] and [`admin::AdminRequest`].
 //!
-//! Invariant: nothing here is durable. All state is in logs, so a client can continue at any other node.
+//! Invariant: nothing here is durable. All state is in logs, so a client can continue at any other
+//! node.
 
 pub mod admin;
 mod agent;

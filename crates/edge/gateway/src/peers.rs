@@ -1,8 +1,9 @@
-//! Sends Kafka requests to the nodes of the cluster, with a node's permissions: for whole batches, and for administration. They pass
-//! the checks of Kafka's handlers.
+//! Sends Kafka requests to the nodes of the cluster, with a node's permissions: for whole batches,
+//! and for administration. They pass the checks of Kafka's handlers.
 //!
-//! This node is reached through a pipe, because its advertised address may not work from inside a container. A connection carries one
-//! request at a time, so a waiting fetch blocks no other request.
+//! This node is reached through a pipe, because its advertised address may not work from inside a
+//! container. A connection carries one request at a time, so a waiting fetch blocks no other
+//! request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -61,7 +62,8 @@ impl KafkaClientPool {
             in_process_broker: node
                 .address_of(node.id)
                 .map(|local_address| (local_address, pipes)),
-            // Brokers without authentication exempt such client ids from quotas. The caller was charged already.
+            // Brokers without authentication exempt such client ids from quotas. The caller was
+            // charged already.
             ..ClientOptions::named("walser-broker-http")
         };
         KafkaClientPool {
@@ -84,7 +86,8 @@ impl KafkaClientPool {
         .await?)
     }
 
-    /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
+    /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection
+    /// to the pool after a response.
     pub async fn send_request<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         let idle = self
             .idle_connections
@@ -152,7 +155,8 @@ impl KafkaClientPool {
         })
     }
 
-    /// Looks up the offsets of partitions at `timestamp`, which may be [`EARLIEST_TIMESTAMP`] or [`LATEST_TIMESTAMP`]. A time after the last record gives the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be [`EARLIEST_TIMESTAMP`] or
+    /// [`LATEST_TIMESTAMP`]. A time after the last record gives the end.
     #[env::boxed]
     pub async fn list_offsets(
         &self,
@@ -161,7 +165,9 @@ impl KafkaClientPool {
         timestamp: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
-        // For a real timestamp, first look up the end, which `min` selects. It is the result where no record is that late. In the other order, a record that arrives between the two look-ups would be skipped.
+        // For a real timestamp, first look up the end, which `min` selects. It is the result where
+        // no record is that late. In the other order, a record that arrives between the two
+        // look-ups would be skipped.
         let mut offsets = retry_while_unavailable(|| {
             self.list_offsets_once(
                 topic,
@@ -185,7 +191,8 @@ impl KafkaClientPool {
         Ok(offsets)
     }
 
-    /// Sends one `ListOffsets` request to each leader of `partitions`. Fails unless the responses cover every partition.
+    /// Sends one `ListOffsets` request to each leader of `partitions`. Fails unless the responses
+    /// cover every partition.
     async fn list_offsets_once(
         &self,
         topic: &TopicImage,

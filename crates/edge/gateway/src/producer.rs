@@ -1,14 +1,17 @@
 //! Appends as an idempotent producer, so that a change of leader stores nothing twice.
 //!
-//! A partition has several slots. Each is a random producer id with one batch in flight, so its batches arrive in order and
-//! the partition detects a duplicate. Callers that need an order wait for each outcome.
+//! A partition has several slots. Each is a random producer id with one batch in flight, so its
+//! batches arrive in order and the partition detects a duplicate. Callers that need an order wait
+//! for each outcome.
 //!
-//! Small messages that arrive at the same moment are merged into one batch, which saves work for the leader, every follower and
-//! every reader. No timer is involved: the first message waits only for the tasks that are ready to run.
-//! A batch that cannot be merged and finds its partition idle is sent in its caller's task, which saves two wake-ups.
+//! Small messages that arrive at the same moment are merged into one batch, which saves work for
+//! the leader, every follower and every reader. No timer is involved: the first message waits only
+//! for the tasks that are ready to run. A batch that cannot be merged and finds its partition idle
+//! is sent in its caller's task, which saves two wake-ups.
 //!
-//! A batch is not retried after all its callers have stopped waiting, because their clients may have sent newer messages since. To keep
-//! that true for each single message, messages are not merged while their partition is unavailable.
+//! A batch is not retried after all its callers have stopped waiting, because their clients may
+//! have sent newer messages since. To keep that true for each single message, messages are not
+//! merged while their partition is unavailable.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -73,7 +76,8 @@ struct ProducerState {
 /// `None` until the slot needs a producer id.
 type ProducerSlot = Option<ProducerState>;
 
-/// A slot that a caller uses in its own task. The guard returns the slot to its writer even if the caller leaves.
+/// A slot that a caller uses in its own task. The guard returns the slot to its writer even if the
+/// caller leaves.
 struct SlotGuard<'a> {
     writer: &'a Arc<PartitionWriter>,
     slot: ProducerSlot,
@@ -140,7 +144,8 @@ impl Producer {
         }
     }
 
-    /// Appends a batch exactly once, and waits for all in-sync replicas. An attempt in flight continues if the future is dropped.
+    /// Appends a batch exactly once, and waits for all in-sync replicas. An attempt in flight
+    /// continues if the future is dropped.
     pub fn append(
         &self,
         topic_partition: (&TopicImage, i32),
@@ -162,8 +167,8 @@ impl Producer {
 
     /// Appends like [`Producer::append`], and guarantees that a rejected batch is not stored.
     ///
-    /// The rejection of a retry becomes [`Kind::Unavailable`], because the first attempt may be stored.
-    /// `batch` holds the bytes and whether they are delayed.
+    /// The rejection of a retry becomes [`Kind::Unavailable`], because the first attempt may be
+    /// stored. `batch` holds the bytes and whether they are delayed.
     pub fn append_with_definite_rejection(
         &self,
         topic_partition: (&TopicImage, i32),
@@ -182,9 +187,12 @@ impl Producer {
         )
     }
 
-    /// Appends a batch through the partition's writer, and waits for the outcome. `rejections` says whether a rejection has to guarantee that the batch is not stored.
+    /// Appends a batch through the partition's writer, and waits for the outcome. `rejections` says
+    /// whether a rejection has to guarantee that the batch is not stored.
     ///
-    /// Small messages are queued, so that they can be merged into one batch. Any other batch is sent directly if a producer slot (a producer id for one batch in flight) is free and the partition is idle.
+    /// Small messages are queued, so that they can be merged into one batch. Any other batch is
+    /// sent directly if a producer slot (a producer id for one batch in flight) is free and the
+    /// partition is idle.
     async fn send_or_enqueue(
         &self,
         topic: &TopicImage,
@@ -260,7 +268,9 @@ impl Producer {
 }
 
 impl PartitionWriter {
-    /// Queues an append, and starts a sender for it if needed. While the partition is unavailable, it also drops from time to time the appends whose callers have stopped waiting, so that the queue stays bounded.
+    /// Queues an append, and starts a sender for it if needed. While the partition is unavailable,
+    /// it also drops from time to time the appends whose callers have stopped waiting, so that the
+    /// queue stays bounded.
     fn enqueue(self: &Arc<Self>, append: PendingAppend) {
         let mut state = self.state.lock();
         if self.is_unavailable.load(Relaxed) && self.router.now() >= state.next_purge_at {
@@ -272,7 +282,8 @@ impl PartitionWriter {
         self.spawn_sender_if_needed(&mut state);
     }
 
-    /// Spawns a task that sends the queued appends, unless one is about to take them or the limit of batches in flight is reached.
+    /// Spawns a task that sends the queued appends, unless one is about to take them or the limit
+    /// of batches in flight is reached.
     ///
     /// Each batch in flight occupies one slot, which is a producer id.
     fn spawn_sender_if_needed(self: &Arc<Self>, state: &mut State) {
@@ -292,7 +303,8 @@ impl PartitionWriter {
             .spawn(self.clone().send_next_batch(slot));
     }
 
-    /// Takes a producer slot (a producer id for one batch in flight), if no batch is in flight to the partition.
+    /// Takes a producer slot (a producer id for one batch in flight), if no batch is in flight to
+    /// the partition.
     fn take_slot_if_idle(self: &Arc<Self>) -> Option<SlotGuard<'_>> {
         let mut state = self.state.lock();
         if state.busy_slots > 0 {
@@ -311,7 +323,8 @@ impl PartitionWriter {
         self.spawn_sender_if_needed(state);
     }
 
-    /// Sends the next queued appends as one batch with the producer id of `slot`, and tells each caller its outcome.
+    /// Sends the next queued appends as one batch with the producer id of `slot`, and tells each
+    /// caller its outcome.
     ///
     /// This runs in its own task, so that the other callers continue if one is cancelled.
     async fn send_next_batch(self: Arc<Self>, mut slot: ProducerSlot) {
@@ -322,7 +335,8 @@ impl PartitionWriter {
 
         let mut state = self.state.lock();
         match outcome {
-            // One message or the merged size may have caused the rejection, so each message is sent again alone.
+            // One message or the merged size may have caused the rejection, so each message is sent
+            // again alone.
             Err(error) if appends.len() > 1 && is_content_rejection(&error) => {
                 for append in appends.into_iter().rev() {
                     state.queue.push_front(PendingAppend {
@@ -332,7 +346,8 @@ impl PartitionWriter {
                 }
             }
             outcome => {
-                // Only batches of one message are merged, so each caller's offset follows the one before.
+                // Only batches of one message are merged, so each caller's offset follows the one
+                // before.
                 for (offset_delta, append) in (0..).zip(appends) {
                     let append_outcome = match &outcome {
                         Ok(response) => Ok(Response {
@@ -349,9 +364,11 @@ impl PartitionWriter {
         self.release_slot(&mut state, slot);
     }
 
-    /// Dequeues the appends that can be merged into the next batch, and drops those whose callers have stopped waiting.
+    /// Dequeues the appends that can be merged into the next batch, and drops those whose callers
+    /// have stopped waiting.
     ///
-    /// Takes only one while the partition is unavailable, so that each message's retries end with its own caller.
+    /// Takes only one while the partition is unavailable, so that each message's retries end with
+    /// its own caller.
     fn dequeue_mergeable(self: &Arc<Self>) -> Vec<PendingAppend> {
         let mut state = self.state.lock();
         let len_max = if self.is_unavailable.load(Relaxed) {
@@ -378,7 +395,8 @@ impl PartitionWriter {
         appends
     }
 
-    /// Merges the queued `appends` into one batch, and sends it with the latest deadlines among them. `slot` has the producer id and the sequence number to use.
+    /// Merges the queued `appends` into one batch, and sends it with the latest deadlines among
+    /// them. `slot` has the producer id and the sequence number to use.
     async fn send_merged(
         &self,
         slot: &mut ProducerSlot,
@@ -401,7 +419,8 @@ impl PartitionWriter {
                 .max()
                 .unwrap_or_default(),
             node_epoch: first.node_epoch,
-            // A rejected merged batch is resent message by message, so its rejection must mean that nothing is stored.
+            // A rejected merged batch is resent message by message, so its rejection must mean that
+            // nothing is stored.
             rejections: if is_merged {
                 Rejections::Definite
             } else {
@@ -412,7 +431,8 @@ impl PartitionWriter {
         self.send(slot, batch, first.is_delayed, callers).await
     }
 
-    /// Sends a batch with the producer id, epoch and sequence number in `slot`, and advances the sequence on success.
+    /// Sends a batch with the producer id, epoch and sequence number in `slot`, and advances the
+    /// sequence on success.
     ///
     /// An empty slot gets a new random producer id.
     async fn send(
@@ -449,7 +469,8 @@ impl PartitionWriter {
                 is_delayed,
             };
 
-            // After a failure or a cancellation, the batch may be stored or not. So bump the epoch beforehand, which restarts the sequence at 0.
+            // After a failure or a cancellation, the batch may be stored or not. So bump the epoch
+            // beforehand, which restarts the sequence at 0.
             *slot = epoch.0.checked_add(1).map(|next_epoch| ProducerState {
                 id,
                 epoch: ProducerEpoch(next_epoch),
@@ -466,7 +487,9 @@ impl PartitionWriter {
                         next_sequence,
                     });
                 }
-                // The partition has lost earlier batches of this producer, as in an unclean election, and has not stored this one. Send it again under a new producer id, unless that was new already.
+                // The partition has lost earlier batches of this producer, as in an unclean
+                // election, and has not stored this one. Send it again under a new producer id,
+                // unless that was new already.
                 Err(error) if error.is(Kind::OutOfSequence) => {
                     *slot = None;
                     if !is_new_producer {
@@ -479,7 +502,8 @@ impl PartitionWriter {
         }
     }
 
-    /// Sends a request to the leader. While the partition is unavailable, retries for as long as a caller waits.
+    /// Sends a request to the leader. While the partition is unavailable, retries for as long as a
+    /// caller waits.
     async fn send_with_retries(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
         let Callers {
             deadlines,
@@ -512,7 +536,8 @@ impl PartitionWriter {
                     Kind::Unavailable.ensure(is_awaited, "nobody waits for the batch")?;
                     require_topic()
                 };
-                // The first attempt may be stored, so the messages must not be reported as rejected, or resent one by one.
+                // The first attempt may be stored, so the messages must not be reported as
+                // rejected, or resent one by one.
                 match self
                     .router
                     .call_leader_with_precondition(

@@ -1,7 +1,8 @@
 //! Keeps an acknowledgement from confirming a record that a recovery has discarded.
 //!
-//! A request with several appends is answered after the last. If an operator recovers a partition meanwhile, an earlier append
-//! to it may be gone. Its outcome is then unknown, as if the response had been lost.
+//! A request with several appends is answered after the last. If an operator recovers a partition
+//! meanwhile, an earlier append to it may be gone. Its outcome is then unknown, as if the response
+//! had been lost.
 
 use broker::{Node, TopicId};
 use records::LeaderEpoch;
@@ -17,7 +18,8 @@ pub struct RecoveryCheck {
 }
 
 impl RecoveryCheck {
-    /// Records the leader epoch of the partition's last unclean recovery. Call this when an append has just ended. A later epoch then shows that a recovery may have discarded the append.
+    /// Records the leader epoch of the partition's last unclean recovery. Call this when an append
+    /// has just ended. A later epoch then shows that a recovery may have discarded the append.
     #[must_use]
     pub fn capture(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
         let image = node.image();
@@ -31,7 +33,8 @@ impl RecoveryCheck {
         }
     }
 
-    /// Fails if the partition has had a forced recovery since this check was created, which may have discarded the append.
+    /// Fails if the partition has had a forced recovery since this check was created, which may
+    /// have discarded the append.
     pub fn require_no_recovery_since(&self, node: &Node) -> Result<()> {
         let is_recovered = RecoveryCheck::capture(node, self.topic, self.partition).recovery_epoch
             > self.recovery_epoch;

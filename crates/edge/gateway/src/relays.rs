@@ -39,7 +39,8 @@ impl ResponsePools {
         })
     }
 
-    /// Runs a read for `node`. If that node's memory pool cannot hold the result's `messages`, waits and reads again.
+    /// Runs a read for `node`. If that node's memory pool cannot hold the result's `messages`,
+    /// waits and reads again.
     pub async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         node: NodeId,
@@ -52,7 +53,8 @@ impl ResponsePools {
         }
     }
 
-    /// Leases messages for `node`, and charges them to that node's memory pool. A lease cannot be retried, so this first waits for free memory.
+    /// Leases messages for `node`, and charges them to that node's memory pool. A lease cannot be
+    /// retried, so this first waits for free memory.
     pub async fn lease(
         &self,
         node: NodeId,
@@ -64,7 +66,8 @@ impl ResponsePools {
         pool.wait_for_free_memory().await;
 
         let mut response = acquire.await?;
-        // Reserve one byte first: a non-empty reservation may always grow, so the messages are accepted.
+        // Reserve one byte first: a non-empty reservation may always grow, so the messages are
+        // accepted.
         let mut reservation = pool.new_reservation();
         reservation.force_resize(1);
         stored::try_reserve_memory(&mut reservation, &mut response.messages);

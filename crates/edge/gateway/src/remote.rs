@@ -1,4 +1,5 @@
-//! The client that a protocol's background tasks use: this node, and the router to the others. It has a node's permissions.
+//! The client that a protocol's background tasks use: this node, and the router to the others. It
+//! has a node's permissions.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::request::{Position, Pull, PullResult, Request};
 use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
 
-/// A client of the cluster with a node's permissions. It checks no ACL, so the code of a connection never gets it.
+/// A client of the cluster with a node's permissions. It checks no ACL, so the code of a connection
+/// never gets it.
 pub struct InternalClient {
     /// Sends requests to other nodes.
     pub router: Arc<Router>,
@@ -146,13 +148,15 @@ impl InternalClient {
         retry_while_unavailable(|| std::future::ready(find())).await
     }
 
-    /// Runs a state machine over the partitions of its topic that this node leads, until the gateway stops.
+    /// Runs a state machine over the partitions of its topic that this node leads, until the
+    /// gateway stops.
     pub fn run_coordinator<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         self.drivers.register_coordinator(coordinator);
         self.spawn(coordinator.clone().run_timer_loop());
     }
 
-    /// Calls `evict` whenever the cluster has fenced this node, which ends the node's epoch. The node's existing connections can store nothing after that.
+    /// Calls `evict` whenever the cluster has fenced this node, which ends the node's epoch. The
+    /// node's existing connections can store nothing after that.
     pub fn on_fenced(&self, evict: impl Fn() + Send + 'static) {
         let local = self.router.local.clone();
         self.spawn(async move {
@@ -161,7 +165,8 @@ impl InternalClient {
             while metadata_updates.changed().await.is_ok() {
                 let previous_epoch = current_epoch;
                 current_epoch = local.node.link().epoch();
-                // A change from an epoch that had already ended is the node's return, and evicts nobody.
+                // A change from an epoch that had already ended is the node's return, and evicts
+                // nobody.
                 if previous_epoch != current_epoch && !previous_epoch.has_ended() {
                     evict();
                 }
@@ -198,7 +203,8 @@ impl InternalClient {
         ))
     }
 
-    /// Sends a request to the leader of a partition, and retries through a failover until `timeout`.
+    /// Sends a request to the leader of a partition, and retries through a failover until
+    /// `timeout`.
     pub async fn call_leader<R: Rpc>(
         &self,
         partition: PartitionId,
@@ -256,7 +262,8 @@ impl InternalClient {
             .offset)
     }
 
-    /// Appends a batch that already has a producer id, and retries through a failover unless the topic is deleted.
+    /// Appends a batch that already has a producer id, and retries through a failover unless the
+    /// topic is deleted.
     #[env::boxed]
     pub async fn append_with_producer_id(
         &self,

@@ -121,7 +121,8 @@ impl link::Request for Request {
     const NAME: &'static str = "gateway";
     type Response = Result<Response>;
 
-    /// What the request does to its receiver. That decides whether it may be retried, and whether a fenced node may still send it.
+    /// What the request does to its receiver. That decides whether it may be retried, and whether a
+    /// fenced node may still send it.
     fn effect(&self) -> Effect {
         match self {
             Request::Pull { .. }
@@ -145,7 +146,8 @@ impl link::Request for Request {
     }
 }
 
-/// Reads some records, and waits for the first. The reply's `offset` is the next one to read. It is below `from` after a truncation.
+/// Reads some records, and waits for the first. The reply's `offset` is the next one to read. It is
+/// below `from` after a truncation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub partition: PartitionId,
@@ -155,7 +157,8 @@ pub(crate) struct Read {
 
 link::request!(Read, "gateway.read", Read, Data => Result<Response>);
 
-/// Appends a batch of one record, unless a record with `key` lies at or after `from`. The reply is the last such record.
+/// Appends a batch of one record, unless a record with `key` lies at or after `from`. The reply is
+/// the last such record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConditionalAppend {
     /// Where the batch belongs.
@@ -172,7 +175,8 @@ pub struct ConditionalAppend {
 
 link::request!(ConditionalAppend, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::StoredRecord>>);
 
-/// Waits until one of the partitions has records at its fetch offset. The response is false after a timeout.
+/// Waits until one of the partitions has records at its fetch offset. The response is false after a
+/// timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitRecords {
     pub topic: TopicId,
@@ -226,7 +230,8 @@ impl link::Request for TransactionStep {
     const NAME: &'static str = "gateway.transaction";
     type Response = Result<StepOutcome>;
 
-    /// What the step does to its receiver. That decides whether it may be retried, and whether a fenced node may still send it.
+    /// What the step does to its receiver. That decides whether it may be retried, and whether a
+    /// fenced node may still send it.
     fn effect(&self) -> Effect {
         match self {
             TransactionStep::Probe(_) | TransactionStep::AwaitMarkers(_) => Effect::Read,
@@ -261,12 +266,15 @@ pub enum Disposition {
     Renew(Duration),
     /// The message stays invisible for so long, under the next token.
     Postpone(Duration),
-    /// The message stays invisible for so long, under the next token, and this delivery does not count.
+    /// The message stays invisible for so long, under the next token, and this delivery does not
+    /// count.
     Suspend(Duration),
 }
 
 impl From<Disposition> for LeaseUpdate {
-    /// Converts a consumer's decision about a leased message into the queue's update. `Postpone` and `Suspend` continue the lease under a new token, and `Suspend` does not count the delivery.
+    /// Converts a consumer's decision about a leased message into the queue's update. `Postpone`
+    /// and `Suspend` continue the lease under a new token, and `Suspend` does not count the
+    /// delivery.
     fn from(disposition: Disposition) -> LeaseUpdate {
         match disposition {
             Disposition::Accept => LeaseUpdate::Settle(AcknowledgeType::Accept),

@@ -85,7 +85,8 @@ impl Router {
         &self.local.response_pools
     }
 
-    /// [`Link::serve`] for a handler that needs nothing but its request. Every node must serve all requests that any node sends.
+    /// [`Link::serve`] for a handler that needs nothing but its request. Every node must serve all
+    /// requests that any node sends.
     pub fn serve<S, R, F>(&self, server: &Arc<S>, handler: fn(Arc<S>, R) -> F)
     where
         S: Send + Sync + 'static,
@@ -96,7 +97,8 @@ impl Router {
             .serve(server, move |server, request, _| handler(server, request));
     }
 
-    /// Registers a receiver for the one-way messages (signals) with this name from the cluster's registered nodes.
+    /// Registers a receiver for the one-way messages (signals) with this name from the cluster's
+    /// registered nodes.
     ///
     /// Calls `new_reader` once for each batch of signals that arrives from a node.
     pub fn receive_signals<S: Send + Sync + 'static>(
@@ -114,7 +116,8 @@ impl Router {
         });
     }
 
-    /// Sends a one-way message (signal) to a node. Returns how many bytes are queued for the node, or `None` if the queue is full.
+    /// Sends a one-way message (signal) to a node. Returns how many bytes are queued for the node,
+    /// or `None` if the queue is full.
     ///
     /// A signal that `may_be_lost` can use only half of the queue.
     pub fn send_signal(
@@ -152,7 +155,8 @@ impl Router {
             .await
     }
 
-    /// Like [`Router::call_leader`], but every retry sends `retry` instead of `first`. They differ if the request must change once an earlier attempt may have taken effect.
+    /// Like [`Router::call_leader`], but every retry sends `retry` instead of `first`. They differ
+    /// if the request must change once an earlier attempt may have taken effect.
     pub async fn call_leader_with_retry_request<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
@@ -170,9 +174,11 @@ impl Router {
         .await
     }
 
-    /// Sends a request to the leader of a partition, and retries through a failover. It calls `precondition` before each attempt, and stops at its error.
+    /// Sends a request to the leader of a partition, and retries through a failover. It calls
+    /// `precondition` before each attempt, and stops at its error.
     ///
-    /// `epoch` is this node's epoch when the client's request arrived. A write fails if the node has been fenced since.
+    /// `epoch` is this node's epoch when the client's request arrived. A write fails if the node
+    /// has been fenced since.
     pub async fn call_leader_with_precondition<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
@@ -202,9 +208,11 @@ impl Router {
         Kind::NoTopic.ensure(exists, "The topic was deleted.")
     }
 
-    /// Sends `first` to the leader of a partition, and then `retry` with exponential backoff while the partition is unavailable.
+    /// Sends `first` to the leader of a partition, and then `retry` with exponential backoff while
+    /// the partition is unavailable.
     ///
-    /// `precondition` runs before each attempt. A write also fails if this node has been fenced since `epoch`.
+    /// `precondition` runs before each attempt. A write also fails if this node has been fenced
+    /// since `epoch`.
     async fn call_with_retries<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
@@ -217,7 +225,9 @@ impl Router {
         let mut backoff = BACKOFF_MIN;
         loop {
             let effect = request.effect();
-            // Check for lost contact to the quorum before checking the epoch. A node regains contact only after it has learned that it was fenced, so in this order no write of a fenced node passes both checks.
+            // Check for lost contact to the quorum before checking the epoch. A node regains
+            // contact only after it has learned that it was fenced, so in this order no write of a
+            // fenced node passes both checks.
             let is_write_without_quorum =
                 effect.needs_epoch() && self.local.node.is_cut_off_from_quorum();
             if effect.needs_epoch() {
@@ -248,7 +258,8 @@ impl Router {
         }
     }
 
-    /// Sends a request to the coordinator of a group. Creates the offsets topic if it does not exist.
+    /// Sends a request to the coordinator of a group. Creates the offsets topic if it does not
+    /// exist.
     pub async fn call_coordinator<R: Rpc>(
         &self,
         group: &str,
@@ -271,7 +282,8 @@ impl Router {
         .await
     }
 
-    /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
+    /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as
+    /// another node leads.
     async fn call_leader_once<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
@@ -280,7 +292,8 @@ impl Router {
         deadlines: RequestDeadlines,
         epoch: NodeEpoch,
     ) -> Result<R::Reply> {
-        // A request without a deadline still limits each attempt. Its timeout counts as `Unavailable`, so that the caller retries.
+        // A request without a deadline still limits each attempt. Its timeout counts as
+        // `Unavailable`, so that the caller retries.
         let is_endless = deadlines.is_unlimited();
         let now = self.now();
         let deadline = if is_endless {
@@ -296,7 +309,8 @@ impl Router {
         let timeout_error =
             || timeout_kind.error("the replicas of the partition did not answer in time");
 
-        // The leader drops the request if it arrives after the deadline, or after this node's epoch has ended.
+        // The leader drops the request if it arrives after the deadline, or after this node's epoch
+        // has ended.
         let validity = self.link().validity_in(epoch, deadline.saturating_sub(now));
         let mut response = pin!(self.link().send(leader, request, validity));
         let mut leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(now));

@@ -58,7 +58,8 @@ pub struct Response {
     pub offset: i64,
     /// The messages that were read.
     pub messages: Vec<StoredRecord>,
-    /// A queue that must be read first is still being opened; or a read began before the start of its log.
+    /// A queue that must be read first is still being opened; or a read began before the start of
+    /// its log.
     pub is_early: bool,
     /// The time of a stored batch, if the leader has set it or had the batch before.
     pub timestamp: Option<i64>,
@@ -131,7 +132,8 @@ impl StoredRecord {
     }
 }
 
-/// Reserves memory for the messages of a read. Returns false if there is not enough. See [`DeliveryReservation::try_attach_to`].
+/// Reserves memory for the messages of a read. Returns false if there is not enough. See
+/// [`DeliveryReservation::try_attach_to`].
 pub fn try_reserve_memory(
     reservation: &mut DeliveryReservation,
     messages: &mut [StoredRecord],
@@ -139,8 +141,8 @@ pub fn try_reserve_memory(
     reservation.try_attach_to(messages, |message| &mut message.record)
 }
 
-/// Runs `read`, and reserves memory in `reservation` for the `messages` of its result. If there is not enough, drops the result, waits for
-/// memory and reads again.
+/// Runs `read`, and reserves memory in `reservation` for the `messages` of its result. If there is
+/// not enough, drops the result, waits for memory and reads again.
 pub async fn read_within_budget<T, F: Future<Output = Result<T>>>(
     mut reservation: DeliveryReservation,
     messages: fn(&mut T) -> &mut [StoredRecord],

@@ -1,7 +1,8 @@
 //! Decides when cluster-wide stats are collected, and keeps the latest stats and their history.
 //!
-//! One task does all collecting, so the cost does not depend on the number of callers. The larger the cluster, the
-//! longer its stats are cached. The stats of a large cluster are not collected at all while nobody requests them.
+//! One task does all collecting, so the cost does not depend on the number of callers. The larger
+//! the cluster, the longer its stats are cached. The stats of a large cluster are not collected at
+//! all while nobody requests them.
 
 use std::ops::Range;
 use std::sync::{Arc, Once, OnceLock};
@@ -22,7 +23,8 @@ use crate::remote::InternalClient;
 /// Up to this many replicas and committed offsets, collecting the stats takes about a millisecond.
 const SMALL_CLUSTER_SIZE: usize = 2000;
 
-/// How long stats are cached, for each replica and committed offset. About 200 times what they cost.
+/// How long stats are cached, for each replica and committed offset. About 200 times what they
+/// cost.
 const AGE_PER_ITEM: Duration = Duration::from_micros(100);
 const AGE_MIN: Duration = Duration::from_secs(1);
 
@@ -41,14 +43,16 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for new stats if the cached ones are still usable.
 const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
-/// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
+/// Lists the topics of the queues that get dead letters, each with the offsets that its consumers
+/// have settled, if those are known.
 pub(crate) type DeadLetterQueueLookup = Box<
     dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<ConsumedDeadLetters>)>>
         + Send
         + Sync,
 >;
 
-/// Caches the statistics of the whole cluster. They name all topics and groups, so a protocol has to filter them.
+/// Caches the statistics of the whole cluster. They name all topics and groups, so a protocol has
+/// to filter them.
 pub struct StatsCollector {
     broker: Arc<Broker>,
     kafka_clients: Arc<KafkaClientPool>,
@@ -90,25 +94,29 @@ impl StatsCollector {
         }
     }
 
-    /// Starts the background task, which records the history. The first request for stats does so too.
+    /// Starts the background task, which records the history. The first request for stats does so
+    /// too.
     pub fn start(self: &Arc<StatsCollector>) {
         self.has_started
             .call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
     }
 
-    /// Makes the next request wait for stats that include a change just made, if the cluster is small.
+    /// Makes the next request wait for stats that include a change just made, if the cluster is
+    /// small.
     pub fn record_change(&self) {
         if self.latest.borrow().item_count <= SMALL_CLUSTER_SIZE {
             self.invalidate();
         }
     }
 
-    /// Makes the next request wait for stats that include a change just made, whatever the size of the cluster.
+    /// Makes the next request wait for stats that include a change just made, whatever the size of
+    /// the cluster.
     pub fn invalidate(&self) {
         self.times.lock().invalidated_at = self.broker.env().clock.monotonic();
     }
 
-    /// Returns recent stats of the cluster. If the cached ones are stale, requests a refresh and waits a limited time for it.
+    /// Returns recent stats of the cluster. If the cached ones are stale, requests a refresh and
+    /// waits a limited time for it.
     pub async fn cluster_stats(self: &Arc<StatsCollector>) -> Arc<Survey> {
         self.start();
         let now = self.broker.env().clock.monotonic();
@@ -121,7 +129,8 @@ impl StatsCollector {
         let cached = self.latest.borrow().clone();
         let age = now.saturating_sub(cached.taken_at);
         let age_max = age_max(&cached);
-        // Stats that are somewhat old are still usable: the caller then waits only briefly for new ones. Invalidated or very old ones are worth waiting for a whole collection.
+        // Stats that are somewhat old are still usable: the caller then waits only briefly for new
+        // ones. Invalidated or very old ones are worth waiting for a whole collection.
         let is_usable = cached.taken_at > invalidated_at && age < 3 * age_max.max(HISTORY_INTERVAL);
         if is_usable && age < age_max {
             return cached;
@@ -148,7 +157,8 @@ fn age_max(stats: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(stats.item_count).unwrap_or(u32::MAX))
 }
 
-/// The collector's background task. Records metadata changes in the history, and refreshes the cluster stats when they are requested or due.
+/// The collector's background task. Records metadata changes in the history, and refreshes the
+/// cluster stats when they are requested or due.
 ///
 /// A large cluster is refreshed periodically only if someone has requested its stats recently.
 async fn run_collector(collector: Arc<StatsCollector>) {
@@ -194,9 +204,11 @@ async fn run_collector(collector: Arc<StatsCollector>) {
     }
 }
 
-/// Refreshes the cluster stats: merges the reports of all live nodes, counts the unsettled dead letters, and publishes the result.
+/// Refreshes the cluster stats: merges the reports of all live nodes, counts the unsettled dead
+/// letters, and publishes the result.
 ///
-/// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes, with the id of the topic it was read from.
+/// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes,
+/// with the id of the topic it was read from.
 async fn refresh_stats(
     collector: &Arc<StatsCollector>,
     now: Duration,
@@ -267,9 +279,12 @@ async fn refresh_stats(
     let _ = recording.await;
 }
 
-/// Updates the cached tally of settled (redriven or discarded) dead letters. It reads the new records of the ledger, a topic with one partition that lists them. `ledger` has the tally, with the id of the topic that it was read from.
+/// Updates the cached tally of settled (redriven or discarded) dead letters. It reads the new
+/// records of the ledger, a topic with one partition that lists them. `ledger` has the tally, with
+/// the id of the topic that it was read from.
 ///
-/// Returns `None` if there is nothing to read, or the read fails. Dead letters that the tally lacks count as unsettled for now.
+/// Returns `None` if there is nothing to read, or the read fails. Dead letters that the tally lacks
+/// count as unsettled for now.
 async fn update_settled_tally(
     collector: &StatsCollector,
     stats: &Survey,

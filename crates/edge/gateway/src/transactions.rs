@@ -1,9 +1,11 @@
 //! Appends to several partitions in one transaction of the log.
 //!
-//! The coordinator knows all partitions before the first batch leaves. So each of them gets a marker whatever becomes of this
-//! node, and that marker refuses a batch that comes late. The coordinator aborts a transaction that outlasts its timeout.
+//! The coordinator knows all partitions before the first batch leaves. So each of them gets a
+//! marker whatever becomes of this node, and that marker refuses a batch that comes late. The
+//! coordinator aborts a transaction that outlasts its timeout.
 //!
-//! A *slot* is a producer id with its next epoch. It serves one transaction at a time, and the next once all markers are written.
+//! A *slot* is a producer id with its next epoch. It serves one transaction at a time, and the next
+//! once all markers are written.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +84,9 @@ impl Transactor {
         .map(drop)
     }
 
-    /// Begins a transaction over `partitions`, by registering them all at the coordinator. `flow` tracks the client's writes, which wait while a disk is full. Fails with [`Kind::Ended`] if the coordinator has aborted or expired the producer id.
+    /// Begins a transaction over `partitions`, by registering them all at the coordinator. `flow`
+    /// tracks the client's writes, which wait while a disk is full. Fails with [`Kind::Ended`] if
+    /// the coordinator has aborted or expired the producer id.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a WriteFlow,
@@ -92,7 +96,8 @@ impl Transactor {
         let producer = self.take_producer(timeout);
         let coordinator = self.coordinator_of(producer.id).await?;
         let (state_topic, state_partition) = &coordinator;
-        // Wait for disk space at the coordinator first, so that the transaction's timeout does not run meanwhile.
+        // Wait for disk space at the coordinator first, so that the transaction's timeout does not
+        // run meanwhile.
         if flow.has_full_or_failed_disk((state_topic, *state_partition)) {
             self.await_writable(flow, &coordinator).await?;
         }
@@ -114,7 +119,8 @@ impl Transactor {
         })
     }
 
-    /// Takes an idle producer id from the pool, or creates one. A producer id keeps its first timeout, so only those with the default timeout are reused.
+    /// Takes an idle producer id from the pool, or creates one. A producer id keeps its first
+    /// timeout, so only those with the default timeout are reused.
     fn take_producer(&self, timeout: Duration) -> Producer {
         let mut idle = self.idle_producers.lock();
         let now = self.router.now();
@@ -133,7 +139,8 @@ impl Transactor {
         }
     }
 
-    /// The partition of the transaction state topic that coordinates `producer`. Creates that topic and waits for it if it is missing.
+    /// The partition of the transaction state topic that coordinates `producer`. Creates that topic
+    /// and waits for it if it is missing.
     async fn coordinator_of(&self, producer: ProducerId) -> Result<TopicAndPartition> {
         let local = &self.router.local;
         if leader::find_topic(&local.node, TRANSACTION_STATE_TOPIC).is_err() {
@@ -155,7 +162,9 @@ impl Transactor {
         }
     }
 
-    /// Sends a step of a transaction to the leader of a partition, with retries. It runs as a write of the client's `flow`: it waits while a disk is full, and fails if this node has been fenced since the client connected.
+    /// Sends a step of a transaction to the leader of a partition, with retries. It runs as a write
+    /// of the client's `flow`: it waits while a disk is full, and fails if this node has been
+    /// fenced since the client connected.
     async fn write_step(
         &self,
         flow: &WriteFlow,
@@ -178,8 +187,8 @@ impl Transactor {
 }
 
 impl Transaction<'_> {
-    /// Appends a batch once to a topic's partition. `batch` holds the bytes and whether they are delayed.
-    /// `sequence` counts the transaction's earlier records in that partition.
+    /// Appends a batch once to a topic's partition. `batch` holds the bytes and whether they are
+    /// delayed. `sequence` counts the transaction's earlier records in that partition.
     #[env::boxed]
     pub async fn append(
         &self,
@@ -216,7 +225,8 @@ impl Transaction<'_> {
             .map(drop)
     }
 
-    /// Commits the transaction. Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
+    /// Commits the transaction. Returns false if the transaction is aborted instead. An error
+    /// leaves the outcome unknown.
     #[env::boxed]
     pub async fn commit(&self) -> Result<bool> {
         let outcome = self
@@ -230,7 +240,8 @@ impl Transaction<'_> {
         Ok(outcome == StepOutcome::Committed)
     }
 
-    /// Aborts the transaction, so that the consumers of its partitions need not wait for its timeout.
+    /// Aborts the transaction, so that the consumers of its partitions need not wait for its
+    /// timeout.
     pub async fn abort(self) {
         if self
             .call_coordinator(self.end_step(Decision::Abort))
@@ -241,14 +252,17 @@ impl Transaction<'_> {
         }
     }
 
-    /// Waits a limited time for the markers of an ended transaction, after which consumers see its outcome. Then returns its producer id to the pool, if it can be reused.
+    /// Waits a limited time for the markers of an ended transaction, after which consumers see its
+    /// outcome. Then returns its producer id to the pool, if it can be reused.
     pub async fn close(self) {
         let are_markers_written = self
             .call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0))
             .await
             .is_ok();
         let next_producer = self.producer.with_next_epoch();
-        // Only producers with the default timeout are reused, because an id keeps its first timeout. It also needs a spare epoch, because the end of its next transaction raises the epoch again.
+        // Only producers with the default timeout are reused, because an id keeps its first
+        // timeout. It also needs a spare epoch, because the end of its next transaction raises the
+        // epoch again.
         if are_markers_written
             && self.timeout == COMMIT_TIMEOUT
             && !next_producer.with_next_epoch().is_exhausted()

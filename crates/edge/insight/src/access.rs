@@ -33,7 +33,8 @@ pub struct UserRemains {
     pub tokens: Vec<String>,
 }
 
-/// Lists the ACLs that name a user, and its entry in `super.users`, one line each. The caller needs Describe on the cluster.
+/// Lists the ACLs that name a user, and its entry in `super.users`, one line each. The caller needs
+/// Describe on the cluster.
 pub fn describe_user_permissions(agent: &Agent, user: &str) -> Result<Vec<String>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let principal = principal_of(user);
@@ -50,7 +51,9 @@ pub fn describe_user_permissions(agent: &Agent, user: &str) -> Result<Vec<String
     Ok(super_user_line.into_iter().chain(acls).collect())
 }
 
-/// Previews the deletion of a user, without changing anything: whether it would be rejected, what would end with the user (ACLs, quotas, other ways to authenticate, sessions, tokens), and what would stay in force.
+/// Previews the deletion of a user, without changing anything: whether it would be rejected, what
+/// would end with the user (ACLs, quotas, other ways to authenticate, sessions, tokens), and what
+/// would stay in force.
 #[env::boxed]
 pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRemains> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -79,7 +82,8 @@ pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRema
     let surviving_acls = policy.acls_surviving_deletion(user, allows_without_acl);
     effects.extend(surviving_acls.iter().map(|acl| format!("the ACL '{acl}'")));
 
-    // The AMQP bindings, policies and exchange settings that the user has created keep routing messages.
+    // The AMQP bindings, policies and exchange settings that the user has created keep routing
+    // messages.
     let image = agent.gateway().image();
     let user_routes = image
         .topology()
@@ -110,7 +114,8 @@ pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRema
     })
 }
 
-/// Describes the delegation tokens that belong to `principal`, one line each. Only a caller that may revoke tokens sees them.
+/// Describes the delegation tokens that belong to `principal`, one line each. Only a caller that
+/// may revoke tokens sees them.
 fn describe_delegation_tokens(agent: &Agent, principal: &str) -> Vec<String> {
     if !agent.is_allowed(Action::Alter, Resource::CLUSTER) {
         return Vec::new();
@@ -126,7 +131,8 @@ fn describe_delegation_tokens(agent: &Agent, principal: &str) -> Vec<String> {
         .collect()
 }
 
-/// Asks all nodes for the backlogs of the MQTT sessions that belong to `principal`. Leaves out those that the caller may not describe.
+/// Asks all nodes for the backlogs of the MQTT sessions that belong to `principal`. Leaves out
+/// those that the caller may not describe.
 async fn session_backlogs(agent: &Agent, principal: String) -> Vec<Backlog> {
     let mut partial_backlogs = Vec::new();
     for (_, reply) in call_all_nodes(agent, &NodeRequest::BacklogsOfUser(principal))
@@ -144,7 +150,8 @@ async fn session_backlogs(agent: &Agent, principal: String) -> Vec<Backlog> {
         .collect()
 }
 
-/// Describes each way in which `user` can authenticate without its stored password, one line for each listener and method.
+/// Describes each way in which `user` can authenticate without its stored password, one line for
+/// each listener and method.
 fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for listener in &agent.gateway().config().security.listeners {
@@ -170,7 +177,9 @@ fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
     lines
 }
 
-/// Describes the work that `principal` may have scheduled and that would outlive the user: delayed messages, actors' reminders, and notifications ("notices"). Returns one line for each topic or backlog.
+/// Describes the work that `principal` may have scheduled and that would outlive the user: delayed
+/// messages, actors' reminders, and notifications ("notices"). Returns one line for each topic or
+/// backlog.
 ///
 /// Records do not name their producer, so the counts include those of all users.
 async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<Vec<String>> {
@@ -178,7 +187,8 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
     let policy = gateway.guard().policy();
     let mut lines = Vec::new();
 
-    // The check of each topic below misses two kinds of ACLs: those on a pseudo-topic (with '@' or ':'), such as an exchange or an MQTT filter, and those for one host.
+    // The check of each topic below misses two kinds of ACLs: those on a pseudo-topic (with '@' or
+    // ':'), such as an exchange or an MQTT filter, and those for one host.
     let has_indirect_acl = policy.acls().iter().any(|acl| {
         acl.allows
             && [principal, "User:*"].contains(&&*acl.principal)
@@ -223,10 +233,12 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
     Ok(lines)
 }
 
-/// Maps each topic that holds copies of other topics' records to those source topics. An ACL that denies reading a source also applies to the copies.
+/// Maps each topic that holds copies of other topics' records to those source topics. An ACL that
+/// denies reading a source also applies to the copies.
 pub type CopySources = BTreeMap<String, BTreeSet<String>>;
 
-/// Lists the topics that hold copies of other topics' records, such as dead-letter topics, each with its sources. The caller needs the same permission as for listing ACLs.
+/// Lists the topics that hold copies of other topics' records, such as dead-letter topics, each
+/// with its sources. The caller needs the same permission as for listing ACLs.
 pub fn list_copy_sources(agent: &Agent) -> Result<CopySources> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let policy = agent.gateway().guard().policy();

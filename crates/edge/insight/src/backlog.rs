@@ -1,4 +1,5 @@
-//! The backlog of every reader in the cluster. A reader is a consumer group, a queue, an MQTT session, or something else that consumes a topic.
+//! The backlog of every reader in the cluster. A reader is a consumer group, a queue, an MQTT
+//! session, or something else that consumes a topic.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -41,7 +42,9 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the backlogs of consumer groups, queues and sessions (together "readers") that match the query and that the caller may see, the longest first. Each includes the count of its unsettled dead letters.
+/// Lists the backlogs of consumer groups, queues and sessions (together "readers") that match the
+/// query and that the caller may see, the longest first. Each includes the count of its unsettled
+/// dead letters.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let rows = page_range(query.offset, query.limit)?;
@@ -115,7 +118,8 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
                 continue;
             }
 
-            // Several readers share this dead-letter topic, so only its records tell whose they are.
+            // Several readers share this dead-letter topic, so only its records tell whose they
+            // are.
             let counts_by_origin = match shared_topics.entry(name) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
@@ -146,7 +150,8 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     ))
 }
 
-/// Counts the dead letters that were neither redriven nor discarded, in each topic that has some and that the caller may describe.
+/// Counts the dead letters that were neither redriven nor discarded, in each topic that has some
+/// and that the caller may describe.
 pub async fn count_unsettled_dead_letters(agent: &Agent) -> Result<BTreeMap<String, i64>> {
     let cluster_stats = agent.gateway().stats_collector().cluster_stats().await;
     let visible_topics = cluster_stats
@@ -162,7 +167,8 @@ pub async fn count_unsettled_dead_letters(agent: &Agent) -> Result<BTreeMap<Stri
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
-/// Merges the partial backlogs that several nodes report for the same reader (group, queue or session) and topic, by adding up their counts. The result is sorted by kind and name.
+/// Merges the partial backlogs that several nodes report for the same reader (group, queue or
+/// session) and topic, by adding up their counts. The result is sorted by kind and name.
 pub(crate) fn merge_partial_backlogs(mut parts: Vec<ReaderBacklog>) -> Vec<ReaderBacklog> {
     fn merge_key(ReaderBacklog { backlog, .. }: &ReaderBacklog) -> (&str, &str, Option<&str>) {
         (&backlog.kind, &backlog.reader, backlog.topic.as_deref())

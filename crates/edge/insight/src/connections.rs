@@ -1,4 +1,5 @@
-//! The connections of all nodes. Without the permission to describe the cluster, a user sees only its own.
+//! The connections of all nodes. Without the permission to describe the cluster, a user sees only
+//! its own.
 
 use std::cmp::Reverse;
 
@@ -73,7 +74,8 @@ pub struct OpenConnection {
     pub writes: Vec<String>,
 }
 
-/// Lists the connections of all nodes that match the query. Without Describe on the cluster, the caller sees only its own.
+/// Lists the connections of all nodes that match the query. Without Describe on the cluster, the
+/// caller sees only its own.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnection>> {
     let rows = page_range(query.offset, query.limit)?;
@@ -114,7 +116,8 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
         }
     }
 
-    // A program that embeds the broker can add protocols. So any name that matches a connection is valid too.
+    // A program that embeds the broker can add protocols. So any name that matches a connection is
+    // valid too.
     let is_valid_protocol =
         total > 0 || protocol.is_none_or(|name| PROTOCOL_NAMES.contains(&&*name));
     Kind::Invalid.ensure(
@@ -135,7 +138,8 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
     })
 }
 
-/// Converts a node's report of a connection into a row of the listing, without the topics that the caller may not describe.
+/// Converts a node's report of a connection into a row of the listing, without the topics that the
+/// caller may not describe.
 fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> OpenConnection {
     let visible_names = |names: Vec<(String, bool)>| {
         let is_visible = |(name, is_topic): &(String, bool)| {
@@ -151,7 +155,8 @@ fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> Open
     let [bytes_in_per_second, bytes_out_per_second] = report.rates;
     OpenConnection {
         id: format!("{node}-{}", report.connection_id),
-        // In a protocol without client ids, the protocol's name stands in as the client id for quotas. Do not show that.
+        // In a protocol without client ids, the protocol's name stands in as the client id for
+        // quotas. Do not show that.
         client: report
             .client_id
             .filter(|client_id| *client_id != report.protocol),
@@ -169,7 +174,8 @@ fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> Open
     }
 }
 
-/// Closes a client's connection on any node, as if the client had vanished, and writes that to the audit log. `id` is `NODE-NUMBER`, as in the list of connections.
+/// Closes a client's connection on any node, as if the client had vanished, and writes that to the
+/// audit log. `id` is `NODE-NUMBER`, as in the list of connections.
 #[env::boxed]
 pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     agent.require(Action::Alter, Resource::CLUSTER)?;

@@ -23,7 +23,9 @@ pub(crate) struct DeadLetterCounts {
 }
 
 impl DeadLetterCounts {
-    /// Reads a dead-letter topic until its end or the deadline, and counts its unsettled records by origin. It reads with this node's permissions, because a caller who sees only counts needs no permission to read.
+    /// Reads a dead-letter topic until its end or the deadline, and counts its unsettled records by
+    /// origin. It reads with this node's permissions, because a caller who sees only counts needs
+    /// no permission to read.
     pub(crate) async fn read(
         agent: &Agent,
         topic: &TopicImage,
@@ -43,7 +45,8 @@ impl DeadLetterCounts {
         }
     }
 
-    /// Reads a dead-letter topic to its end, and counts each record that was neither redriven nor discarded under its group and source topic.
+    /// Reads a dead-letter topic to its end, and counts each record that was neither redriven nor
+    /// discarded under its group and source topic.
     async fn count_topic(&mut self, node_agent: &Agent, topic: &TopicImage) -> Result<()> {
         let mut cursor = node_agent.open_dead_letters(topic, Some).await?;
         while let Some(record) = cursor.read().await? {
@@ -57,7 +60,8 @@ impl DeadLetterCounts {
         Ok(())
     }
 
-    /// The number of dead letters that come from the group or queue of `backlog`, and from its topic.
+    /// The number of dead letters that come from the group or queue of `backlog`, and from its
+    /// topic.
     pub(crate) fn count_for(&self, backlog: &Backlog) -> i64 {
         let Some(topic) = backlog.topic.as_deref() else {
             return 0;

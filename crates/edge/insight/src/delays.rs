@@ -7,7 +7,8 @@ use gateway::{Agent, PartitionId};
 use crate::inspector::Inspector;
 use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
 
-/// Counts the delayed messages that are not due yet in each topic that has any, over all nodes that respond. Checks no permissions, so the calling code must filter the result.
+/// Counts the delayed messages that are not due yet in each topic that has any, over all nodes that
+/// respond. Checks no permissions, so the calling code must filter the result.
 pub(crate) async fn count_in_cluster(agent: &Agent) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
 
@@ -25,7 +26,8 @@ pub(crate) async fn count_in_cluster(agent: &Agent) -> BTreeMap<String, i64> {
     counts
 }
 
-/// Counts the delayed messages that are not due yet in each partition that this node leads. Returns a topic name and a count for each partition that has any, and skips one that fails.
+/// Counts the delayed messages that are not due yet in each partition that this node leads. Returns
+/// a topic name and a count for each partition that has any, and skips one that fails.
 pub(crate) async fn count_in_leader_partitions(inspector: &Inspector) -> Vec<(String, i64)> {
     let mut partitions = Vec::new();
     for topic in inspector.internal_client.node().image().topics() {

@@ -1,4 +1,5 @@
-//! The messages that the nodes have recently dropped, and the requests that they have rejected. The entries name users and addresses, so they need the permission to describe the cluster.
+//! The messages that the nodes have recently dropped, and the requests that they have rejected. The
+//! entries name users and addresses, so they need the permission to describe the cluster.
 
 use std::cmp::Reverse;
 
@@ -22,7 +23,8 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the messages that any node has recently dropped and the requests that it has rejected, the newest first. Only entries that contain the query's text are included.
+/// Lists the messages that any node has recently dropped and the requests that it has rejected, the
+/// newest first. Only entries that contain the query's text are included.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -50,7 +52,8 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     Ok(Listing::paginate(agent, events, rows, missing_nodes))
 }
 
-/// Asks all nodes which messages they have recently dropped and which requests they have rejected. Leaves out topics that the caller may not describe. Also returns the nodes that did not respond.
+/// Asks all nodes which messages they have recently dropped and which requests they have rejected.
+/// Leaves out topics that the caller may not describe. Also returns the nodes that did not respond.
 pub(crate) async fn collect_visible_drops(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
     let responses = call_all_nodes(agent, &NodeRequest::Drops).await;
     let events = responses

@@ -1,4 +1,5 @@
-//! The groups that a node coordinates. Kafka and RocketMQ share them, and any protocol can write their topics.
+//! The groups that a node coordinates. Kafka and RocketMQ share them, and any protocol can write
+//! their topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::protocol::{
     ReaderProgress, RequiredPermission, RoutePlan,
 };
 
-/// Reports the consumer groups and share groups that this node coordinates to the views for operators.
+/// Reports the consumer groups and share groups that this node coordinates to the views for
+/// operators.
 pub(crate) struct GroupInspection;
 
 /// How many of a group's message filters a trace names.
@@ -36,7 +38,8 @@ struct Subscription<'a> {
 }
 
 impl GroupInspection {
-    /// Lists the groups that this node coordinates, with their committed offsets and subscriptions. A user without permissions can cause this call, so a cache limits its CPU time.
+    /// Lists the groups that this node coordinates, with their committed offsets and subscriptions.
+    /// A user without permissions can cause this call, so a cache limits its CPU time.
     async fn list_cached(inspector: &Inspector) -> Arc<[GroupStats]> {
         let client = &inspector.internal_client;
         let mut cache = inspector.groups.lock().await;
@@ -58,7 +61,8 @@ impl GroupInspection {
         cache.items.clone()
     }
 
-    /// Lists the groups whose members' subscriptions differ in a way that loses or repeats messages. Returns each group's name and a description.
+    /// Lists the groups whose members' subscriptions differ in a way that loses or repeats
+    /// messages. Returns each group's name and a description.
     pub(crate) async fn with_mismatched_subscriptions(
         inspector: &Inspector,
     ) -> Vec<(String, String)> {
@@ -77,7 +81,8 @@ impl GroupInspection {
     }
 }
 
-/// Adds to `group.topics` the existing topics that the members subscribe to, but in which the group has no committed offset yet. Leaves out RocketMQ's retry topics.
+/// Adds to `group.topics` the existing topics that the members subscribe to, but in which the group
+/// has no committed offset yet. Leaves out RocketMQ's retry topics.
 fn add_topics_without_offsets(image: &Image, group: &mut GroupStats) {
     let committed_topics = BTreeSet::from_iter(group.topics.iter().map(|(topic, _)| topic.clone()));
     let is_new = |topic: &&Arc<str>| {
@@ -112,7 +117,9 @@ fn describe_subscription_mismatch(group: &GroupStats) -> Option<&'static str> {
 }
 
 impl Inspect for GroupInspection {
-    /// Reports the backlog of each group of this node in each of its topics. For a consumer group, that is the lag behind its committed offsets. For a share group, the partition leaders count the unacknowledged records.
+    /// Reports the backlog of each group of this node in each of its topics. For a consumer group,
+    /// that is the lag behind its committed offsets. For a share group, the partition leaders count
+    /// the unacknowledged records.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -190,7 +197,8 @@ impl Inspect for GroupInspection {
                     .filter(|group| group.topics.is_empty())
                     .map(|group| {
                         let mut reader = new_group_backlog(node, group, None);
-                        // The group has committed nothing, or its offsets are missing. So its lag is unknown if it has members.
+                        // The group has committed nothing, or its offsets are missing. So its lag
+                        // is unknown if it has members.
                         reader.backlog.waiting = (group.members == 0).then_some(0);
                         reader
                     }),
@@ -199,7 +207,8 @@ impl Inspect for GroupInspection {
         })
     }
 
-    /// Reports whether each group of this node that consumes the message's topic has finished with that message.
+    /// Reports whether each group of this node that consumes the message's topic has finished with
+    /// that message.
     fn delivery_statuses<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -256,7 +265,8 @@ impl Inspect for GroupInspection {
         })
     }
 
-    /// Explains where a message would go, for the protocols whose producers name the topic directly. Returns `None` for the other protocols.
+    /// Explains where a message would go, for the protocols whose producers name the topic
+    /// directly. Returns `None` for the other protocols.
     fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*query.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
             let topic = query
@@ -290,7 +300,8 @@ fn subscriptions_of(groups: &[GroupStats]) -> impl Iterator<Item = Subscription<
     })
 }
 
-/// The partitions in which a group has committed an offset for one topic, each with that offset. Empty if the topic no longer exists.
+/// The partitions in which a group has committed an offset for one topic, each with that offset.
+/// Empty if the topic no longer exists.
 fn committed_offsets<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
@@ -301,7 +312,9 @@ fn committed_offsets<'a>(
     })
 }
 
-/// Returns offset 0 for each partition without a committed offset, if a group with members has committed in only some partitions of the topic. The members read the others too, and the broker does not know where they have begun.
+/// Returns offset 0 for each partition without a committed offset, if a group with members has
+/// committed in only some partitions of the topic. The members read the others too, and the broker
+/// does not know where they have begun.
 fn uncommitted_partitions<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
@@ -324,7 +337,8 @@ fn uncommitted_partitions<'a>(
     })
 }
 
-/// Creates the backlog entry of a group in one topic, with its member count and its dead-letter topic. The message counts are left for the calling code to fill in.
+/// Creates the backlog entry of a group in one topic, with its member count and its dead-letter
+/// topic. The message counts are left for the calling code to fill in.
 fn new_group_backlog(node: &Node, group: &GroupStats, topic: Option<&str>) -> ReaderBacklog {
     let mut reader = ReaderBacklog::new(
         if is_share_group(group) {
@@ -353,7 +367,8 @@ fn new_group_backlog(node: &Node, group: &GroupStats, topic: Option<&str>) -> Re
     reader
 }
 
-/// Builds the backlog of a share group in one topic, from the counts of the partition leaders. The totals are unknown if a leader does not respond in time.
+/// Builds the backlog of a share group in one topic, from the counts of the partition leaders. The
+/// totals are unknown if a leader does not respond in time.
 async fn share_group_backlog(
     inspector: &Inspector,
     image: &Image,
@@ -401,7 +416,8 @@ async fn share_group_backlog(
     reader
 }
 
-/// Tells whether a group has finished with a message. The broker does not evaluate the group's RocketMQ filters here, so the detail text only names them.
+/// Tells whether a group has finished with a message. The broker does not evaluate the group's
+/// RocketMQ filters here, so the detail text only names them.
 async fn delivery_status(
     inspector: &Inspector,
     subscription: Subscription<'_>,
@@ -426,7 +442,9 @@ async fn delivery_status(
     status
 }
 
-/// Tells whether a group has finished with a message, ignoring its filters. A consumer group's committed offset decides that. For a share group, the partition leader knows each record's state.
+/// Tells whether a group has finished with a message, ignoring its filters. A consumer group's
+/// committed offset decides that. For a share group, the partition leader knows each record's
+/// state.
 async fn delivery_status_by_progress(
     inspector: &Inspector,
     subscription: Subscription<'_>,

@@ -1,6 +1,7 @@
 //! The health of a cluster: one list of findings, each with its fix.
 //!
-//! The command line, the HTTP API, the metrics and RabbitMQ's checks only filter and print this list.
+//! The command line, the HTTP API, the metrics and RabbitMQ's checks only filter and print this
+//! list.
 
 mod assess;
 pub(crate) mod findings;
@@ -53,7 +54,9 @@ impl Health {
         }
     }
 
-    /// Builds the health report of a node that cannot assess its cluster, for example because it has lost the quorum. It lists only the `problems` that the node sees itself, and is always critical.
+    /// Builds the health report of a node that cannot assess its cluster, for example because it
+    /// has lost the quorum. It lists only the `problems` that the node sees itself, and is always
+    /// critical.
     #[must_use]
     pub fn from_node_problems(problems: Vec<broker::HealthProblem>) -> Health {
         let findings = Findings {
@@ -66,11 +69,13 @@ impl Health {
     }
 }
 
-/// Runs all health checks of the cluster, including the costly one for AMQP queues without consumers.
+/// Runs all health checks of the cluster, including the costly one for AMQP queues without
+/// consumers.
 #[env::boxed]
 pub async fn check(agent: &Agent) -> Result<Health> {
     let health = check_except_queues(agent).await?;
-    // Some checks were skipped, because this node cannot assess its cluster. The same goes for the queues.
+    // Some checks were skipped, because this node cannot assess its cluster. The same goes for the
+    // queues.
     if health.checks.len() < HEALTH_CHECKS.len() {
         return Ok(health);
     }
@@ -93,7 +98,8 @@ pub async fn check(agent: &Agent) -> Result<Health> {
     Ok(Health::new(findings, checks, passed))
 }
 
-/// Runs all health checks on statistics that are collected after this call. A script checks right after a change, so cached ones would mislead it.
+/// Runs all health checks on statistics that are collected after this call. A script checks right
+/// after a change, so cached ones would mislead it.
 pub async fn check_with_fresh_stats(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     agent.gateway().stats_collector().invalidate();
@@ -109,7 +115,8 @@ pub async fn critical_findings(agent: &Agent) -> Result<Vec<Finding>> {
         .collect())
 }
 
-/// Runs the health checks for this node's metrics, without asking other nodes. What only another node knows is in that node's metrics.
+/// Runs the health checks for this node's metrics, without asking other nodes. What only another
+/// node knows is in that node's metrics.
 pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec<Finding> {
     let node_health = agent.gateway().cluster_health();
     if !node_health.has_current_view() {
@@ -125,13 +132,15 @@ pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec
     findings.all
 }
 
-/// Runs all health checks but the one for AMQP queues without consumers, which is costly and only informs.
+/// Runs all health checks but the one for AMQP queues without consumers, which is costly and only
+/// informs.
 #[env::boxed]
 async fn check_except_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let node_health = agent.gateway().cluster_health();
     if !node_health.has_current_view() {
-        // The metadata may be long out of date, for example without a quorum, and requests would wait.
+        // The metadata may be long out of date, for example without a quorum, and requests would
+        // wait.
         return Ok(Health::from_node_problems(node_health.problems));
     }
 

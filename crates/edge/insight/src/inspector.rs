@@ -29,11 +29,14 @@ use crate::protocol::{
     DeliveryStatus, MessageLocation, Question, ReaderBacklog, ReaderProgress, RoutePlan, ScanResult,
 };
 
-/// What a protocol reports to the views for operators. A reader is one of its consumer groups, queues or sessions.
+/// What a protocol reports to the views for operators. A reader is one of its consumer groups,
+/// queues or sessions.
 ///
-/// All methods but `plan_route` act with a node's permissions, and cover only readers whose state this node holds.
+/// All methods but `plan_route` act with a node's permissions, and cover only readers whose state
+/// this node holds.
 pub trait Inspect: Send + Sync {
-    /// Lists the backlogs of the protocol's readers. Without `include_all`, leaves out those that are too numerous for metrics.
+    /// Lists the backlogs of the protocol's readers. Without `include_all`, leaves out those that
+    /// are too numerous for metrics.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -58,7 +61,8 @@ pub trait Inspect: Send + Sync {
         Box::pin(async { Vec::new() })
     }
 
-    /// The filter that tells which records of a partition are meant for a reader. `None` if all are, or if the reader is another protocol's.
+    /// The filter that tells which records of a partition are meant for a reader. `None` if all
+    /// are, or if the reader is another protocol's.
     fn record_filter<'a>(&self, _: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         None
     }
@@ -73,12 +77,14 @@ pub trait Inspect: Send + Sync {
         Vec::new()
     }
 
-    /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
+    /// Explains where the protocol would send a message, as far as the caller may see. `None` if
+    /// the message is for another protocol.
     fn plan_route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
         None
     }
 
-    /// Authorizes a hypothetical request with the same code as real ones. `None` if the resource is not one of this protocol.
+    /// Authorizes a hypothetical request with the same code as real ones. `None` if the resource is
+    /// not one of this protocol.
     fn authorize(&self, _: &Gateway, _: &PermissionQuery) -> Option<PermissionDecision> {
         None
     }
@@ -155,9 +161,11 @@ impl Inspector {
         }
     }
 
-    /// Returns the backlogs of the groups, queues and sessions whose state this node holds. Counts them anew if the cache has expired.
+    /// Returns the backlogs of the groups, queues and sessions whose state this node holds. Counts
+    /// them anew if the cache has expired.
     ///
-    /// The count runs in a task of its own, so that it fills the cache even if the caller gives up. Returns `None` if the node stops.
+    /// The count runs in a task of its own, so that it fills the cache even if the caller gives up.
+    /// Returns `None` if the node stops.
     pub(crate) async fn cached_backlogs(
         self: &Arc<Inspector>,
         scope: ReaderScope,
@@ -188,7 +196,8 @@ impl Inspector {
         receiver.await.ok()
     }
 
-    /// Returns this node's backlogs for a scrape of the metrics. If counting takes too long, returns the previous count, or nothing if that is too old.
+    /// Returns this node's backlogs for a scrape of the metrics. If counting takes too long,
+    /// returns the previous count, or nothing if that is too old.
     pub(crate) async fn backlogs_for_metrics(self: &Arc<Inspector>) -> Arc<[ReaderBacklog]> {
         timeout(SCRAPE_WAIT, self.cached_backlogs(ReaderScope::Metrics))
             .await
@@ -203,9 +212,11 @@ impl Inspector {
             })
     }
 
-    /// Collects the backlogs of all protocols' readers (groups, queues and sessions) on this node. Asks the partition leaders for the timestamp of each one's oldest message.
+    /// Collects the backlogs of all protocols' readers (groups, queues and sessions) on this node.
+    /// Asks the partition leaders for the timestamp of each one's oldest message.
     async fn count_backlogs(&self, scope: ReaderScope) -> Vec<ReaderBacklog> {
-        // Waits for the newest metadata, because another node may have taken over some of these readers.
+        // Waits for the newest metadata, because another node may have taken over some of these
+        // readers.
         self.internal_client.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
         let include_all = scope == ReaderScope::All;
@@ -242,7 +253,8 @@ impl Inspector {
         readers
     }
 
-    /// Asks all protocols on this node for the delivery state of a message in each of their groups, queues and sessions.
+    /// Asks all protocols on this node for the delivery state of a message in each of their groups,
+    /// queues and sessions.
     pub(crate) async fn delivery_statuses(
         &self,
         location: &MessageLocation,
@@ -262,7 +274,9 @@ impl Inspector {
             .collect()
     }
 
-    /// Asks the partition leaders how many messages follow each of these positions (a partition and an offset), with one request for each leader. Leaves out a position whose leader does not respond.
+    /// Asks the partition leaders how many messages follow each of these positions (a partition and
+    /// an offset), with one request for each leader. Leaves out a position whose leader does not
+    /// respond.
     pub(crate) async fn fetch_lags(
         &self,
         mut positions: Vec<(PartitionId, i64)>,
@@ -296,7 +310,8 @@ impl Inspector {
             .collect()
     }
 
-    /// Asks the leader of a message's partition for the message's delivery state in the queue `name`, such as that of a share group. The result is labelled with `reader`.
+    /// Asks the leader of a message's partition for the message's delivery state in the queue
+    /// `name`, such as that of a share group. The result is labelled with `reader`.
     pub async fn delivery_status_in_queue(
         &self,
         reader: ReaderBacklog,
@@ -338,7 +353,9 @@ impl Inspector {
         }
     }
 
-    /// Asks a partition's leader to count the messages that a reader (a group, queue or session) has not settled. Unless `message_limit` is 0, the leader stops after that many, and returns them.
+    /// Asks a partition's leader to count the messages that a reader (a group, queue or session)
+    /// has not settled. Unless `message_limit` is 0, the leader stops after that many, and returns
+    /// them.
     ///
     /// Returns `None` if there is no leader, or it fails or does not respond in time.
     pub async fn scan_backlog(
@@ -377,7 +394,8 @@ impl Inspector {
             .filter(|partition| partition.is_leader())
     }
 
-    /// Counts the messages after each position (a partition that this node leads, and an offset). An entry is `None` if the node does not lead its partition, or cannot read it.
+    /// Counts the messages after each position (a partition that this node leads, and an offset).
+    /// An entry is `None` if the node does not lead its partition, or cannot read it.
     ///
     /// All counts share one budget of bytes to read from the logs.
     pub(crate) async fn measure_lags(
@@ -402,7 +420,8 @@ impl Inspector {
         stream::iter(measurements).buffered(AT_ONCE).collect().await
     }
 
-    /// Counts the messages of a partition from `offset` to the high watermark, and finds the timestamp of the first. What it reads for counting is deducted from `bytes_left`.
+    /// Counts the messages of a partition from `offset` to the high watermark, and finds the
+    /// timestamp of the first. What it reads for counting is deducted from `bytes_left`.
     ///
     /// Returns `None` if this node does not lead the partition or cannot read it.
     async fn measure_lag(
@@ -421,7 +440,8 @@ impl Inspector {
             is_behind_transaction: false,
         };
 
-        // The position is in or behind an open transaction, so only an uncommitted read finds the next record, and the count is an estimate.
+        // The position is in or behind an open transaction, so only an uncommitted read finds the
+        // next record, and the count is an estimate.
         if (partition.last_stable_offset()..high_watermark).contains(&from) {
             let window = self
                 .internal_client
@@ -470,7 +490,8 @@ impl Inspector {
         Some(lag)
     }
 
-    /// Finds the timestamp of the first message in `offsets` that consumers can see. Returns `None` if the log cannot be read.
+    /// Finds the timestamp of the first message in `offsets` that consumers can see. Returns `None`
+    /// if the log cannot be read.
     ///
     /// Caches the result, so that an idle log is not read again and can close its files.
     async fn find_first_message(
@@ -480,7 +501,8 @@ impl Inspector {
         offsets: Range<Offset>,
     ) -> Option<FirstMessage> {
         let position = (id, offsets.start.0);
-        // "No message" stays true only if it covers the whole range, and the topic has no delayed messages, which appear when they are due.
+        // "No message" stays true only if it covers the whole range, and the topic has no delayed
+        // messages, which appear when they are due.
         let is_valid = |cached: &FirstMessage| match *cached {
             FirstMessage::Timestamp(_) => true,
             FirstMessage::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),

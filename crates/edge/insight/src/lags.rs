@@ -8,7 +8,8 @@ use records::Offset;
 /// A topic, a partition and an offset.
 pub type NamedCursor = (String, i32, i64);
 
-/// Counts the messages after each cursor, which is a topic, a partition and an offset. A count is `None` if the topic does not exist, the caller may not describe it, or no leader responds.
+/// Counts the messages after each cursor, which is a topic, a partition and an offset. A count is
+/// `None` if the topic does not exist, the caller may not describe it, or no leader responds.
 pub async fn count_messages(agent: &Agent, cursors: Vec<NamedCursor>) -> Vec<Option<i64>> {
     let image = agent.gateway().image();
     let resolve = |(name, partition, offset): &NamedCursor| {

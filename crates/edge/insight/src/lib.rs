@@ -1,9 +1,11 @@
 //! What an operator sees of every protocol. The command line and the HTTP API show the same views.
 //!
-//! Each protocol implements [`Inspect`] for the readers (consumer groups, queues and sessions) whose state its node holds. A view asks all nodes, merges their responses, and leaves out what the caller may not see.
+//! Each protocol implements [`Inspect`] for the readers (consumer groups, queues and sessions)
+//! whose state its node holds. A view asks all nodes, merges their responses, and leaves out what
+//! the caller may not see.
 //!
-//! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It takes no message.
-//! [`subscriptions_of`] is no view: it takes messages for the command line.
+//! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It
+//! takes no message. [`subscriptions_of`] is no view: it takes messages for the command line.
 
 pub mod access;
 pub mod backlog;
@@ -41,7 +43,8 @@ pub use self::protocol::{
     ReaderProgress, RequiredPermission, RouteOutcome, RoutePlan, RouteStep, ScanResult, Unsettled,
 };
 
-/// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes and the command line, and registers their metrics. Call this before attaching the protocols.
+/// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes
+/// and the command line, and registers their metrics. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway

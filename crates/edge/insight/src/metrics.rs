@@ -1,4 +1,5 @@
-//! The backlogs and the health findings as metrics. A node reports the readers whose state it holds, so a sum over all nodes counts each message once.
+//! The backlogs and the health findings as metrics. A node reports the readers whose state it
+//! holds, so a sum over all nodes counts each message once.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +68,8 @@ fn insight_metrics(scrape: &Scrape) -> Option<&InsightMetrics> {
     scrape.collected.as_ref()?.downcast_ref()
 }
 
-/// Adds one sample for each kind of health finding, with the number of its warnings and critical findings.
+/// Adds one sample for each kind of health finding, with the number of its warnings and critical
+/// findings.
 fn sample_problems(scrape: &Scrape, out: &mut Samples<'_>) {
     let findings = insight_metrics(scrape)
         .into_iter()
@@ -81,7 +83,8 @@ fn sample_problems(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// Adds one sample for each backlog in `scrape`. `value_of` gets the backlog and the current time in milliseconds, and returns `None` to skip it.
+/// Adds one sample for each backlog in `scrape`. `value_of` gets the backlog and the current time
+/// in milliseconds, and returns `None` to skip it.
 fn sample_backlogs(
     scrape: &Scrape,
     out: &mut Samples<'_>,

@@ -1,4 +1,5 @@
-//! The requests between nodes for the views. They are encoded by position, so new variants go to the end.
+//! The requests between nodes for the views. They are encoded by position, so new variants go to
+//! the end.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -38,7 +39,8 @@ pub(crate) enum NodeRequest {
 pub(crate) enum NodeResponse {
     /// Some connections, and the number of all that match.
     Connections(Vec<ConnectionReport>, usize),
-    /// A description of the closed connection, for the audit log. `None` if there was no such connection.
+    /// A description of the closed connection, for the audit log. `None` if there was no such
+    /// connection.
     Closed(Option<String>),
     Backlogs(Vec<ReaderBacklog>),
     DeliveryStatuses(Vec<DeliveryStatus>),
@@ -163,7 +165,8 @@ pub(crate) struct NodeResponses {
 }
 
 impl<T> Listing<T> {
-    /// Builds one page of a listing: takes the rows in the range `page` from `rows`, and adds the current time.
+    /// Builds one page of a listing: takes the rows in the range `page` from `rows`, and adds the
+    /// current time.
     pub(crate) fn paginate(
         agent: &Agent,
         rows: Vec<T>,
@@ -182,7 +185,8 @@ impl<T> Listing<T> {
     }
 }
 
-/// The range of row numbers for a page, by default of 100 rows. Fails if it is empty or ends after `ROWS_MAX`.
+/// The range of row numbers for a page, by default of 100 rows. Fails if it is empty or ends after
+/// `ROWS_MAX`.
 pub(crate) fn page_range(offset: usize, limit: Option<usize>) -> Result<std::ops::Range<usize>> {
     let end = offset.saturating_add(limit.unwrap_or(100));
     Kind::Invalid.ensure(
@@ -196,7 +200,8 @@ pub(crate) async fn call_all_nodes(agent: &Agent, request: &NodeRequest) -> Node
     call_all_nodes_with_timeout(agent, request, NODE_WAIT).await
 }
 
-/// Sends a request to all nodes at once. Nodes that are fenced, fail or do not respond within `timeout` are listed as missing.
+/// Sends a request to all nodes at once. Nodes that are fenced, fail or do not respond within
+/// `timeout` are listed as missing.
 pub(crate) async fn call_all_nodes_with_timeout(
     agent: &Agent,
     request: &NodeRequest,

@@ -25,7 +25,9 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the oldest messages that a reader (a group, queue or session) has not settled, without consuming them. The caller needs the permission to read their topics, and is charged to its fetch quota.
+/// Lists the oldest messages that a reader (a group, queue or session) has not settled, without
+/// consuming them. The caller needs the permission to read their topics, and is charged to its
+/// fetch quota.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>> {
     let limit = query.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);

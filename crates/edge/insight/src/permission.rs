@@ -1,6 +1,7 @@
 //! Answers "may this user do that?" for `walser acl test` and the console.
 //!
-//! Nothing is decided here. Each query goes to the function that real requests call: that of its protocol, or else that of the guard.
+//! Nothing is decided here. Each query goes to the function that real requests call: that of its
+//! protocol, or else that of the guard.
 
 pub(crate) mod query;
 
@@ -13,7 +14,8 @@ use gateway::{Agent, Kind, Result};
 pub use self::query::{PermissionDecision, PermissionQuery};
 use crate::inspector::Inspector;
 
-/// Tells whether this node would authorize a hypothetical request, and why. It runs the same checks as a real request: those of the protocol that owns the resource, or else the ACLs.
+/// Tells whether this node would authorize a hypothetical request, and why. It runs the same checks
+/// as a real request: those of the protocol that owns the resource, or else the ACLs.
 pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<PermissionDecision> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     validate_query(query)?;
@@ -34,7 +36,8 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
         return Ok(decision);
     }
 
-    // No protocol has taken the query. So if it names an MQTT topic, a NATS subject or an AMQP queue, that protocol is not compiled in.
+    // No protocol has taken the query. So if it names an MQTT topic, a NATS subject or an AMQP
+    // queue, that protocol is not compiled in.
     let resource = query.resource();
     let protocol_resource = resource
         .mqtt_filter()
@@ -94,7 +97,8 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
     Ok(decision)
 }
 
-/// Rejects a permission query about a request that no client can make, such as one with an impossible principal or resource name.
+/// Rejects a permission query about a request that no client can make, such as one with an
+/// impossible principal or resource name.
 fn validate_query(query: &PermissionQuery) -> Result<()> {
     if let Some(defect) =
         PolicyMistake::in_principal(&query.principal).filter(PolicyMistake::matches_nothing)

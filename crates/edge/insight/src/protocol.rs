@@ -1,4 +1,5 @@
-//! What a protocol tells about its readers. These types travel between nodes by position, so new fields go to the end.
+//! What a protocol tells about its readers. These types travel between nodes by position, so new
+//! fields go to the end.
 
 use std::sync::Arc;
 
@@ -50,20 +51,23 @@ pub enum RequiredPermission {
 }
 
 impl RequiredPermission {
-    /// Whether the caller may describe the group, queue or session with the name `reader`, and its topic.
+    /// Whether the caller may describe the group, queue or session with the name `reader`, and its
+    /// topic.
     pub(crate) fn is_granted(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
         let may_describe = |resource| agent.is_allowed(Action::Describe, resource);
         topic.is_none_or(|topic| may_describe(Resource::topic(topic)))
             && match self {
                 RequiredPermission::Cluster => may_describe(Resource::CLUSTER),
                 RequiredPermission::Group => may_describe(Resource::group(reader)),
-                // The topic was checked above. Without one, there is nothing that could grant access.
+                // The topic was checked above. Without one, there is nothing that could grant
+                // access.
                 RequiredPermission::Topic => topic.is_some(),
             }
     }
 }
 
-/// The backlog of a reader (a consumer group, queue or session), or the part of it that one node knows. Parts with the same kind, reader and topic add up.
+/// The backlog of a reader (a consumer group, queue or session), or the part of it that one node
+/// knows. Parts with the same kind, reader and topic add up.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReaderBacklog {
     /// The counts.
@@ -72,7 +76,8 @@ pub struct ReaderBacklog {
     pub required_permission: RequiredPermission,
     /// Where its dead letters go.
     pub dead_letter_topics: Vec<String>,
-    /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
+    /// The first unsettled offset of each partition with a backlog. The inspector looks their
+    /// timestamps up.
     #[serde(skip)]
     pub first_unsettled_offsets: Vec<(PartitionId, i64)>,
     /// The principal that owns the reader. Deleting that user ends the reader.
@@ -116,7 +121,8 @@ impl ReaderBacklog {
     }
 }
 
-/// How far a reader has come in one partition. [`crate::Inspect::record_filter`] decides which of the remaining records are meant for it.
+/// How far a reader has come in one partition. [`crate::Inspect::record_filter`] decides which of
+/// the remaining records are meant for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReaderProgress {
     /// The reader. Its counts are not used.
@@ -134,7 +140,8 @@ pub struct ReaderProgress {
 pub enum Progress {
     /// The queue with this name holds the progress.
     Queue(String),
-    /// The reader has received all offsets below the first value, and has not settled those in the list.
+    /// The reader has received all offsets below the first value, and has not settled those in the
+    /// list.
     Cursor(i64, Vec<i64>),
 }
 
@@ -235,7 +242,8 @@ impl DeliveryStatus {
         }
     }
 
-    /// Converts the state and delivery count of a record in a queue, such as a share group's, into a status for operators. A `record_state` of `None` means that the record is done.
+    /// Converts the state and delivery count of a record in a queue, such as a share group's, into
+    /// a status for operators. A `record_state` of `None` means that the record is done.
     #[must_use]
     pub fn from_queue_state(
         reader: ReaderBacklog,

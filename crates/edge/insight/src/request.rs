@@ -61,7 +61,8 @@ pub enum InsightRequest {
 impl AdminRequest for InsightRequest {
     const NAME: &'static str = "insight";
 
-    /// Runs the view that the command line has requested, with the caller's permissions, and returns its result as JSON.
+    /// Runs the view that the command line has requested, with the caller's permissions, and
+    /// returns its result as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
             InsightRequest::Connections(query) => {

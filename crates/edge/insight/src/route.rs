@@ -14,7 +14,8 @@ use crate::protocol::{
 };
 use crate::trace::collect_delivery_statuses;
 
-/// Explains where a message would go, without sending it: the routing decisions of its protocol, and then the readers (groups, queues and sessions) of each topic that would store it.
+/// Explains where a message would go, without sending it: the routing decisions of its protocol,
+/// and then the readers (groups, queues and sessions) of each topic that would store it.
 #[env::boxed]
 pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<RouteStep>> {
     query.protocol.make_ascii_lowercase();
@@ -36,7 +37,8 @@ pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Route
     } = plan.ok_or_else(unknown_protocol)??;
     topics.retain(|(name, _)| agent.is_allowed(Action::Describe, Resource::topic(name)));
 
-    // The limit on the readers that are reported for one message also bounds the topics that are examined.
+    // The limit on the readers that are reported for one message also bounds the topics that are
+    // examined.
     let lookups = Vec::from_iter(
         topics
             .into_iter()
@@ -52,9 +54,11 @@ pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Route
                 earlier.gets && earlier.kind == step.kind && earlier.name == step.name
             };
             match steps.iter_mut().find(delivers_to_same_target) {
-                // Both steps deliver, so the earlier one stays: the protocol's reason is the better one.
+                // Both steps deliver, so the earlier one stays: the protocol's reason is the better
+                // one.
                 Some(_) if step.gets => {}
-                // The target would not take the message after all, which overrules the earlier step.
+                // The target would not take the message after all, which overrules the earlier
+                // step.
                 Some(earlier) => *earlier = step,
                 None => steps.push(step),
             }
@@ -68,7 +72,9 @@ pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Route
     Ok(Listing::paginate(agent, steps, all_steps, missing_nodes))
 }
 
-/// Explains the route of a hypothetical message through one topic: whether the topic would store it, and which readers (groups, queues and sessions) would get it. `protocol` is that of the publisher.
+/// Explains the route of a hypothetical message through one topic: whether the topic would store
+/// it, and which readers (groups, queues and sessions) would get it. `protocol` is that of the
+/// publisher.
 ///
 /// Returns these steps, and the nodes that did not respond.
 async fn explain_topic_route(
@@ -121,7 +127,8 @@ async fn explain_topic_route(
         status.state == DeliveryState::Skipped && status.reader.backlog.kind == "queue"
     };
     if let Some(index) = statuses.iter().position(is_full_queue) {
-        // A full AMQP queue rejects what is published to it by AMQP or STOMP. Other protocols write to its topic directly.
+        // A full AMQP queue rejects what is published to it by AMQP or STOMP. Other protocols write
+        // to its topic directly.
         if matches!(protocol, "amqp" | "stomp") {
             statuses = vec![statuses.swap_remove(index)];
             topic_step = RouteStep::new(
@@ -162,7 +169,8 @@ async fn explain_topic_route(
     )
 }
 
-/// Whether a subscription filter was probably meant to match a topic or subject `name`, but has a typo: their first levels differ at most in case, a leading separator, or a last letter.
+/// Whether a subscription filter was probably meant to match a topic or subject `name`, but has a
+/// typo: their first levels differ at most in case, a leading separator, or a last letter.
 #[must_use]
 pub fn is_near_miss(filter: &str, name: &str, separator: char) -> bool {
     let [filter_level, name_level] = [filter, name].map(|text| {

@@ -10,12 +10,15 @@ use crate::inspector::Inspector;
 use crate::limits::{PEEKED_BYTES_MAX, RUNS_MAX, SCAN_BYTES_MAX};
 use crate::protocol::{Progress, ReaderProgress, ScanResult, Unsettled};
 
-/// Each read counts as at least this many bytes, so that a log with only transaction markers ends the scan too.
+/// Each read counts as at least this many bytes, so that a log with only transaction markers ends
+/// the scan too.
 const BYTES_PER_READ_MIN: usize = 4096;
 
-/// Counts the waiting and in-flight messages of a reader (a group, queue or session) in a partition that this node leads, and returns the first `message_limit` of them.
+/// Counts the waiting and in-flight messages of a reader (a group, queue or session) in a partition
+/// that this node leads, and returns the first `message_limit` of them.
 ///
-/// Reads until it has that many, or to the end if the limit is 0, but at most `SCAN_BYTES_MAX`. Unread offsets count as waiting.
+/// Reads until it has that many, or to the end if the limit is 0, but at most `SCAN_BYTES_MAX`.
+/// Unread offsets count as waiting.
 #[env::boxed]
 pub(crate) async fn scan_backlog(
     inspector: &Inspector,
@@ -102,7 +105,9 @@ pub(crate) async fn scan_backlog(
     Ok(result)
 }
 
-/// The offsets that a reader (a group, queue or session) has not settled in a partition. A queue knows them itself. For a reader with a plain offset, they are those in flight, and all from that offset on.
+/// The offsets that a reader (a group, queue or session) has not settled in a partition. A queue
+/// knows them itself. For a reader with a plain offset, they are those in flight, and all from that
+/// offset on.
 async fn unsettled_offsets(
     inspector: &Inspector,
     ReaderProgress {

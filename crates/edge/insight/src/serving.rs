@@ -17,7 +17,8 @@ use crate::nodes::{
 };
 use crate::protocol::{DeliveryState, DeliveryStatus, ReaderBacklog};
 
-/// Returns this node's part of a view for operators (connections, backlogs, traces or health) to the node that assembles the view. That node checks the caller's permissions.
+/// Returns this node's part of a view for operators (connections, backlogs, traces or health) to
+/// the node that assembles the view. That node checks the caller's permissions.
 #[env::boxed]
 pub(crate) async fn handle_node_request(
     inspector: Arc<Inspector>,
@@ -107,7 +108,8 @@ pub(crate) async fn handle_node_request(
     })
 }
 
-/// Lists the connections of this node that match `filter`. Sleeps for `RATE_TIME` to measure their traffic rates.
+/// Lists the connections of this node that match `filter`. Sleeps for `RATE_TIME` to measure their
+/// traffic rates.
 async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) -> NodeResponse {
     let mut connections = inspector.connections.all();
     connections
@@ -176,7 +178,8 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
             }
         });
 
-    // A proxy's connection may have got another user during the sleep, so the principal is checked again.
+    // A proxy's connection may have got another user during the sleep, so the principal is checked
+    // again.
     let has_requested_user = |report: &ConnectionReport| {
         filter.principal.is_none() || report.principal == filter.principal
     };
@@ -184,7 +187,8 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
 }
 
 impl ConnectionFilter {
-    /// Whether a connection of `node` has the requested protocol and user, and contains the search text in its client id or address, or has it as its id.
+    /// Whether a connection of `node` has the requested protocol and user, and contains the search
+    /// text in its client id or address, or has it as its id.
     fn matches(&self, node: NodeId, connection: &Connection) -> bool {
         if self
             .protocol
@@ -212,7 +216,8 @@ impl ConnectionFilter {
     }
 }
 
-/// Converts an entry of this node's list of dropped messages and rejected requests into a row for operators.
+/// Converts an entry of this node's list of dropped messages and rejected requests into a row for
+/// operators.
 fn to_drop_row(inspector: &Inspector, entry: activity::drops::DropEntry) -> Dropped {
     let age_ms = i64::try_from(entry.last_at.elapsed().as_millis()).unwrap_or(0);
     Dropped {

@@ -1,7 +1,8 @@
-//! The subscriptions of the command line, which speaks only Kafka's protocol. The node subscribes on its behalf, with its permissions.
+//! The subscriptions of the command line, which speaks only Kafka's protocol. The node subscribes
+//! on its behalf, with its permissions.
 //!
-//! The command asks for messages again and again. Each request says that it has printed the earlier ones, and only then are they
-//! settled. So a command that dies loses no message of a queue.
+//! The command asks for messages again and again. Each request says that it has printed the earlier
+//! ones, and only then are they settled. So a command that dies loses no message of a queue.
 
 use std::collections::HashMap;
 
@@ -50,7 +51,8 @@ mod as_base64 {
 
 /// One subscription in the terms of a protocol.
 pub trait Subscriber: Send + 'static {
-    /// Waits for at least one message, and takes at most `max_count` from a queue. Cancelling the wait loses nothing.
+    /// Waits for at least one message, and takes at most `max_count` from a queue. Cancelling the
+    /// wait loses nothing.
     fn next_messages(&mut self, max_count: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
 
     /// Settles the messages that `next_messages` has returned.
@@ -89,9 +91,12 @@ struct Subscriptions {
     slots: ResourcePool,
 }
 
-/// Opens a subscription (MQTT, AMQP or NATS) on behalf of the command line, which speaks only Kafka's protocol. A task serves it until the command ends it, goes idle, loses its authentication, or disconnects.
+/// Opens a subscription (MQTT, AMQP or NATS) on behalf of the command line, which speaks only
+/// Kafka's protocol. A task serves it until the command ends it, goes idle, loses its
+/// authentication, or disconnects.
 ///
-/// Returns the token for [`receive`]. If there are too many subscriptions, fails before `subscribing` runs.
+/// Returns the token for [`receive`]. If there are too many subscriptions, fails before
+/// `subscribing` runs.
 pub async fn open(
     agent: &Agent,
     subscribing: impl Future<Output = Result<impl Subscriber>>,
@@ -138,9 +143,11 @@ pub async fn open(
     Ok(token)
 }
 
-/// Serves the command line's requests for messages until the subscription ends. A request implies that the earlier messages were printed, so they are settled then.
+/// Serves the command line's requests for messages until the subscription ends. A request implies
+/// that the earlier messages were printed, so they are settled then.
 ///
-/// If the command has asked for the end, returns the channel on which it waits for the last response. Returns `None` after an idle timeout, an eviction or an error.
+/// If the command has asked for the end, returns the channel on which it waits for the last
+/// response. Returns `None` after an idle timeout, an eviction or an error.
 async fn serve_subscription(
     subscriber: &mut dyn Subscriber,
     mut requests: mpsc::Receiver<ReceiveRequest>,
@@ -168,7 +175,9 @@ async fn serve_subscription(
     }
 }
 
-/// Passes the command line's next action to the subscription with this token. Returns its next messages, or an empty list if none arrives within `RECEIVE_WAIT`. Fails if the subscription has ended.
+/// Passes the command line's next action to the subscription with this token. Returns its next
+/// messages, or an empty list if none arrives within `RECEIVE_WAIT`. Fails if the subscription has
+/// ended.
 pub async fn receive(
     agent: &Agent,
     token: String,

@@ -1,6 +1,8 @@
 //! What has become of a message: where it is stored, and where it is for each reader.
 //!
-//! It searches the topics that the caller may read, and asks the readers for their present state. So it knows no times but that of the record, and cannot tell a settled message from one that was written before its reader began.
+//! It searches the topics that the caller may read, and asks the readers for their present state.
+//! So it knows no times but that of the record, and cannot tell a settled message from one that was
+//! written before its reader began.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -99,7 +101,8 @@ impl SourcePosition {
     }
 }
 
-/// Traces a message: searches the topics for its key or id, and reports for each match where it is stored, and its delivery state in each reader (group, queue or session).
+/// Traces a message: searches the topics for its key or id, and reports for each match where it is
+/// stored, and its delivery state in each reader (group, queue or session).
 #[env::boxed]
 pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     Kind::Invalid.ensure(!query.id.is_empty(), "The id is empty.")?;
@@ -186,7 +189,8 @@ pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     })
 }
 
-/// Describes a stored message for a query about its delivery state. MQTT sessions also need its key and its QoS for that.
+/// Describes a stored message for a query about its delivery state. MQTT sessions also need its key
+/// and its QoS for that.
 fn location_of(topic: &TopicImage, message: &StoredRecord) -> MessageLocation {
     let entry = message.entry();
     let record = entry.record();
@@ -199,7 +203,8 @@ fn location_of(topic: &TopicImage, message: &StoredRecord) -> MessageLocation {
     }
 }
 
-/// Searches for the records with the query's key or id, in its topic or else in all that the caller may read. Returns the newest `MATCHES_MAX`, oldest first, and whether there can be no others.
+/// Searches for the records with the query's key or id, in its topic or else in all that the caller
+/// may read. Returns the newest `MATCHES_MAX`, oldest first, and whether there can be no others.
 async fn search_messages(
     agent: &Agent,
     query: &ViewQuery,
@@ -269,7 +274,8 @@ async fn search_messages(
     Ok((matches, is_complete))
 }
 
-/// Asks all nodes for a message's delivery state in each reader (group, queue or session) that the caller may see. Also returns the nodes that did not respond.
+/// Asks all nodes for a message's delivery state in each reader (group, queue or session) that the
+/// caller may see. Also returns the nodes that did not respond.
 pub(crate) async fn collect_delivery_statuses(
     agent: &Agent,
     location: MessageLocation,
@@ -292,7 +298,8 @@ pub(crate) async fn collect_delivery_statuses(
     (statuses, responses.missing_nodes)
 }
 
-/// Parses the dead-letter headers (KIP-1191) of a record in `topic`. `None` if the record is not a dead letter.
+/// Parses the dead-letter headers (KIP-1191) of a record in `topic`. `None` if the record is not a
+/// dead letter.
 fn parse_dead_letter(topic: &str, message: &StoredRecord) -> Option<DeadLetterInfo> {
     let entry = message.entry();
     let record = entry.record();
@@ -311,9 +318,11 @@ fn parse_dead_letter(topic: &str, message: &StoredRecord) -> Option<DeadLetterIn
     })
 }
 
-/// Reads the dead-letter `topics` in full, and adds each record that refers to one of the `matches` to `dead_letters`. Skips a topic that the caller may not read, or that fails.
+/// Reads the dead-letter `topics` in full, and adds each record that refers to one of the `matches`
+/// to `dead_letters`. Skips a topic that the caller may not read, or that fails.
 ///
-/// A search by key or id can miss these, because a dead letter without a copy of its record has neither.
+/// A search by key or id can miss these, because a dead letter without a copy of its record has
+/// neither.
 async fn read_dead_letters(
     agent: &Agent,
     topics: BTreeSet<&String>,
@@ -357,7 +366,8 @@ async fn read_dead_letters(
     }
 }
 
-/// Builds the trace event for one reader (a group, queue or session) from its delivery state. `message` gives the topic, partition, offset and time of the record.
+/// Builds the trace event for one reader (a group, queue or session) from its delivery state.
+/// `message` gives the topic, partition, offset and time of the record.
 ///
 /// If the reader is done with the message, a matching dead letter or drop says how it ended.
 fn reader_event(
@@ -397,7 +407,8 @@ fn reader_event(
     ];
     let detail = Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())).join("; ");
 
-    // A topic has at most one AMQP queue, which is the kind of reader that needs only the topic's permission. So the dead letters and drops without a group are that queue's.
+    // A topic has at most one AMQP queue, which is the kind of reader that needs only the topic's
+    // permission. So the dead letters and drops without a group are that queue's.
     let explains_done_state = |group: Option<&str>| {
         let is_of_reader = match group {
             Some(group) => {

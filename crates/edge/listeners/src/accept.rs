@@ -1,7 +1,8 @@
 //! The loop that accepts connections.
 //!
-//! Above a limit, a connection is accepted and closed at once, so that the client can try another broker instead of
-//! waiting. When the process runs out of file descriptors, the listener pauses briefly.
+//! Above a limit, a connection is accepted and closed at once, so that the client can try another
+//! broker instead of waiting. When the process runs out of file descriptors, the listener pauses
+//! briefly.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,9 +24,12 @@ const PENDING_PROXY_HEADERS_MAX: usize = 4_096;
 /// How long a load balancer may take to send the PROXY header.
 const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Accepts connections forever, and runs `serve` for each in a task of its own. Dropping the future aborts those tasks.
+/// Accepts connections forever, and runs `serve` for each in a task of its own. Dropping the future
+/// aborts those tasks.
 ///
-/// A connection from a load balancer first has to send its PROXY header. A connection above the limits in `counts` is closed at once. `table` is the list of open connections that operators see.
+/// A connection from a load balancer first has to send its PROXY header. A connection above the
+/// limits in `counts` is closed at once. `table` is the list of open connections that operators
+/// see.
 pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
     counts: &Arc<ConnectionCounter>,
@@ -51,7 +55,8 @@ pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept connections; trying again shortly");
-                    // The process has probably run out of file descriptors, so retrying at once would spin.
+                    // The process has probably run out of file descriptors, so retrying at once
+                    // would spin.
                     env::clock::sleep(NO_DESCRIPTORS_PAUSE).await;
                     continue;
                 }
@@ -70,7 +75,8 @@ pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Reads the PROXY protocol header that a load balancer sends first. Returns the connection with the address of the client behind it, or with the balancer's own if the header names none.
+/// Reads the PROXY protocol header that a load balancer sends first. Returns the connection with
+/// the address of the client behind it, or with the balancer's own if the header names none.
 ///
 /// Returns `None` if the header is missing or malformed.
 async fn read_proxy_header(
@@ -85,7 +91,8 @@ async fn read_proxy_header(
     .await
     {
         Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
-        // A health check may connect and close without sending anything, which is not worth a report.
+        // A health check may connect and close without sending anything, which is not worth a
+        // report.
         Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}
         _ => broker::refusals::record_limit_hit(
             protocol,

@@ -8,15 +8,18 @@ use env::clock::{Deadline, Timer};
 
 /// How often a full socket is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While memory is short, a client has to read this many bytes within [`STALL_MAX`]. Its kernel asks for more only in large steps.
+/// While memory is short, a client has to read this many bytes within [`STALL_MAX`]. Its kernel
+/// asks for more only in large steps.
 const PROGRESS_BYTES_MIN: u64 = 64 << 10;
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// Replaces [`STALL_MAX`] for a worker of a queue, while some memory is left. RabbitMQ's sockets have this send timeout.
+/// Replaces [`STALL_MAX`] for a worker of a queue, while some memory is left. RabbitMQ's sockets
+/// have this send timeout.
 const BUSY_STALL_MAX: Duration = Duration::from_secs(30);
 
 const SLOW_CONSUMER_MESSAGE: &str = "a connection was closed: it does not read its messages, and others wait for room in queued.max.request.bytes";
 
-/// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
+/// Watches a connection whose socket is full. Allocates nothing while the socket accepts every
+/// write.
 #[derive(Default)]
 pub struct SlowConsumerMonitor(Option<Box<StalledSocket>>);
 
@@ -56,12 +59,15 @@ pub(crate) enum StallTolerance {
 }
 
 impl SlowConsumerMonitor {
-    /// Limits the unsent bytes of a listener's sockets. Otherwise a full socket accepts nothing until the peer has read megabytes.
+    /// Limits the unsent bytes of a listener's sockets. Otherwise a full socket accepts nothing
+    /// until the peer has read megabytes.
     pub fn limit_send_buffers(listener: &env::net::Listener) {
         listener.limit_unsent(2 * PROGRESS_BYTES_MIN as u32);
     }
 
-    /// Whether the connection must close, because its client does not read while the node's memory budget is short. Such a close is logged and counted. Otherwise the task is woken for the next check.
+    /// Whether the connection must close, because its client does not read while the node's memory
+    /// budget is short. Such a close is logged and counted. Otherwise the task is woken for the
+    /// next check.
     ///
     /// `unsent` is `None` while the socket accepts every write.
     #[inline]
@@ -74,9 +80,11 @@ impl SlowConsumerMonitor {
         self.should_disconnect_with(context, budget, protocol, unsent, StallTolerance::Normal)
     }
 
-    /// Whether the connection must close, because its client reads too slowly while the node's memory budget is short. `unsent` is `None` while the socket accepts every write.
+    /// Whether the connection must close, because its client reads too slowly while the node's
+    /// memory budget is short. `unsent` is `None` while the socket accepts every write.
     ///
-    /// Charges the unsent bytes to the budget, and checks the client's progress once per `CHECK_INTERVAL`. The task is woken for the next check.
+    /// Charges the unsent bytes to the budget, and checks the client's progress once per
+    /// `CHECK_INTERVAL`. The task is woken for the next check.
     #[inline]
     pub(crate) fn should_disconnect_with(
         &mut self,

@@ -47,9 +47,11 @@ async fn resolve_first(env: &Env, host_and_port: &str) -> io::Result<SocketAddr>
         .ok_or_else(no_address)
 }
 
-/// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.
+/// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients
+/// resolve `localhost` to either.
 ///
-/// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
+/// Returns the listener unchanged if it has another address, or if the machine lacks the second
+/// one.
 pub async fn bind_both_loopbacks(env: &Env, socket: Listener) -> Listener {
     let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else {
         return socket;

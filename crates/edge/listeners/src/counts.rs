@@ -13,7 +13,8 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 use security::{Caller, PoolReservation, ResourcePool};
 
-/// The shortest time between two log lines about rejected connections. A flood of connections must not fill the disk with log lines.
+/// The shortest time between two log lines about rejected connections. A flood of connections must
+/// not fill the disk with log lines.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limits on connections, each with the name of its setting for the log.
@@ -26,7 +27,8 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// The limits of AMQP and of STOMP. `open_files_max` is the limit of the process, whose logs need descriptors too.
+    /// The limits of AMQP and of STOMP. `open_files_max` is the limit of the process, whose logs
+    /// need descriptors too.
     #[must_use]
     pub fn for_amqp_and_stomp(config: &BrokerConfig, open_files_max: usize) -> ConnectionLimits {
         let total = (config.amqp.connections_max, "amqp.max.connections")
@@ -37,7 +39,9 @@ impl ConnectionLimits {
         }
     }
 
-    /// The connection limits of a protocol that can have very many clients. `configured` is the protocol's own limit, with the name of its setting. It is capped at three quarters of the process's open files, because logs and Kafka clients need descriptors too.
+    /// The connection limits of a protocol that can have very many clients. `configured` is the
+    /// protocol's own limit, with the name of its setting. It is capped at three quarters of the
+    /// process's open files, because logs and Kafka clients need descriptors too.
     #[must_use]
     pub fn capped_by_open_files(
         config: &BrokerConfig,
@@ -91,7 +95,8 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionCounter {
-    /// Creates the connection counters of one protocol. `limits` is called for each connection, so that settings can change. `gauge` follows the number of open connections, for metrics.
+    /// Creates the connection counters of one protocol. `limits` is called for each connection, so
+    /// that settings can change. `gauge` follows the number of open connections, for metrics.
     pub fn new(
         protocol: &'static str,
         limits: impl Fn(IpAddr) -> ConnectionLimits + Send + Sync + 'static,
@@ -112,9 +117,11 @@ impl ConnectionCounter {
         self.open.lock().total
     }
 
-    /// Counts a connection against the per-user connection limit of its authenticated `caller`, until the returned permit is dropped. That limit is a share of the total limit.
+    /// Counts a connection against the per-user connection limit of its authenticated `caller`,
+    /// until the returned permit is dropped. That limit is a share of the total limit.
     ///
-    /// Returns `None`, and logs it, if the user has reached the limit. The connection then has to end.
+    /// Returns `None`, and logs it, if the user has reached the limit. The connection then has to
+    /// end.
     #[must_use]
     pub fn acquire_user_permit(&self, caller: &Caller) -> Option<PoolReservation> {
         let (max, setting_name) = (self.limits)(caller.address()).total;
@@ -127,7 +134,8 @@ impl ConnectionCounter {
         })
     }
 
-    /// Returns an error message if the caller has reached its per-user connection limit. A handshake checks this before it accepts its client.
+    /// Returns an error message if the caller has reached its per-user connection limit. A
+    /// handshake checks this before it accepts its client.
     #[must_use]
     pub fn user_limit_error(&self, caller: &Caller) -> Option<String> {
         let (_, setting_name) = (self.limits)(caller.address()).total;
@@ -136,7 +144,8 @@ impl ConnectionCounter {
             .then(|| format!("the user has its share of {setting_name}"))
     }
 
-    /// Takes a permit for a new connection from `peer`. Returns `None` if the total or the per-IP connection limit is reached. Each such rejection is counted, but logging is rate-limited.
+    /// Takes a permit for a new connection from `peer`. Returns `None` if the total or the per-IP
+    /// connection limit is reached. Each such rejection is counted, but logging is rate-limited.
     pub(crate) fn try_acquire(
         self: &Arc<ConnectionCounter>,
         peer: SocketAddr,
@@ -173,7 +182,9 @@ impl ConnectionCounter {
 }
 
 impl ConnectionPermit {
-    /// Counts this connection against other connection limits, those of `counts`, instead of its present ones. `owner` is the user whose per-user limit applies, if any. Returns false, and changes nothing, if a limit is reached.
+    /// Counts this connection against other connection limits, those of `counts`, instead of its
+    /// present ones. `owner` is the user whose per-user limit applies, if any. Returns false, and
+    /// changes nothing, if a limit is reached.
     pub fn move_to(&mut self, counts: &Arc<ConnectionCounter>, owner: Option<Arc<str>>) -> bool {
         // Only the IP address is counted, so the port does not matter.
         let Some(mut permit) = counts.try_acquire(SocketAddr::new(self.address, 0)) else {
@@ -192,7 +203,9 @@ impl ConnectionPermit {
         true
     }
 
-    /// Records who has authenticated on the connection, for the operator's list of connections. The connection counts against the per-user connection limit of its first authenticated user only.
+    /// Records who has authenticated on the connection, for the operator's list of connections. The
+    /// connection counts against the per-user connection limit of its first authenticated user
+    /// only.
     ///
     /// Returns false if that limit is reached, and the connection has to end.
     pub fn assign_user(&mut self, caller: &Caller) -> bool {

@@ -1,8 +1,12 @@
-//! Drives the socket of a protocol whose frames go both ways at any time: reads within the budget, writes, and keeps heartbeats.
+//! Drives the socket of a protocol whose frames go both ways at any time: reads within the budget,
+//! writes, and keeps heartbeats.
 //!
-//! Invariant: all users of an [`ConnectionWriter`] or a [`Mailbox`] are polled by the task of its [`DuplexConnection`], before that writes.
+//! Invariant: all users of an [`ConnectionWriter`] or a [`Mailbox`] are polled by the task of its
+//! [`DuplexConnection`], before that writes.
 //!
-//! A *delivery end* is the position in the stream at which a delivered message ends. Either the socket gets all bytes before it, or the output is *aborted*: the socket gets nothing more, and the client cannot read that message.
+//! A *delivery end* is the position in the stream at which a delivered message ends. Either the
+//! socket gets all bytes before it, or the output is *aborted*: the socket gets nothing more, and
+//! the client cannot read that message.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -36,7 +40,8 @@ const LARGE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A connection that has not been read for so long counts as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
-/// A client whose output was aborted, or whose messages count as delivered, has this long to read what its socket has.
+/// A client whose output was aborted, or whose messages count as delivered, has this long to read
+/// what its socket has.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// For `OutputBuffer::poll_send`: no frame of a duplex connection waits for a save of its session.
@@ -62,13 +67,15 @@ pub trait DuplexProtocol: Send {
     /// Takes one frame out of the input. Returns false if there is no complete one.
     fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, Self::CloseReason>;
 
-    /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more those and the next frame need.
+    /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more
+    /// those and the next frame need.
     fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize);
 
     /// Makes all progress that is possible without waiting.
     fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), Self::CloseReason>;
 
-    /// Tells the protocol that the connection has not been read for a while, or that it is read again.
+    /// Tells the protocol that the connection has not been read for a while, or that it is read
+    /// again.
     fn set_blocked(&mut self, _is_blocked: bool) {}
 }
 
@@ -80,7 +87,8 @@ pub struct ConnectionWriter(Arc<WriterShared>);
 struct WriterShared {
     state: Mutex<SendState>,
     request_bytes: AtomicUsize,
-    /// The memory that only further input can free, beside [`DuplexProtocol::partial_message_bytes`].
+    /// The memory that only further input can free, beside
+    /// [`DuplexProtocol::partial_message_bytes`].
     partial_bytes: AtomicUsize,
     flow_control_guard: Arc<()>,
 }
@@ -91,7 +99,8 @@ struct SendState {
     capacity_wakers: Vec<Waker>,
     /// The tasks that wait until the socket has accepted more bytes.
     progress_wakers: Vec<Waker>,
-    /// The position at which the last delivered message ends, and the token that came with the first one.
+    /// The position at which the last delivered message ends, and the token that came with the
+    /// first one.
     last_delivery_end: Option<(u64, Arc<()>)>,
     is_closed: bool,
     /// Unsent frames were dropped, so nothing more may follow.
@@ -120,11 +129,13 @@ pub struct SendProgress {
     pub is_aborted: bool,
 }
 
-/// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
+/// Counts the memory of unfinished requests until it is dropped. The connection reads no further
+/// while there is too much.
 pub struct RequestMemory(ConnectionWriter, usize);
 
-/// Counts memory that only further input can free, until it is dropped: the frames of a message whose
-/// size is unknown, or an open transaction. The connection reads on once the budget covers it.
+/// Counts memory that only further input can free, until it is dropped: the frames of a message
+/// whose size is unknown, or an open transaction. The connection reads on once the budget covers
+/// it.
 pub struct PartialMessageMemory(ConnectionWriter, usize);
 
 impl ConnectionWriter {
@@ -133,7 +144,8 @@ impl ConnectionWriter {
         write(&mut self.0.state.lock().output)
     }
 
-    /// Whether the connection's send buffer has capacity for another message to a consumer. If not, the task is woken when it has.
+    /// Whether the connection's send buffer has capacity for another message to a consumer. If not,
+    /// the task is woken when it has.
     pub fn has_send_capacity(&self, context: &Context<'_>) -> bool {
         let mut state = self.0.state.lock();
         let has_capacity = !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX;
@@ -148,7 +160,8 @@ impl ConnectionWriter {
         has_capacity
     }
 
-    /// Waits until the send buffer has capacity for another message. Returns false if the connection ends instead.
+    /// Waits until the send buffer has capacity for another message. Returns false if the
+    /// connection ends instead.
     pub async fn wait_for_capacity(&self) -> bool {
         poll_fn(|context| match self.has_send_capacity(context) {
             false if !self.0.state.lock().is_closed => Poll::Pending,
@@ -157,9 +170,12 @@ impl ConnectionWriter {
         .await
     }
 
-    /// Records that a message for a consumer ends at the current end of the output, and returns that byte position in the stream. The caller can compare it with [`ConnectionWriter::send_progress`] to learn whether the socket got the message.
+    /// Records that a message for a consumer ends at the current end of the output, and returns
+    /// that byte position in the stream. The caller can compare it with
+    /// [`ConnectionWriter::send_progress`] to learn whether the socket got the message.
     ///
-    /// The connection keeps a clone of the first `token` until its socket is closed, so the caller can tell from the reference count that it is still open.
+    /// The connection keeps a clone of the first `token` until its socket is closed, so the caller
+    /// can tell from the reference count that it is still open.
     #[must_use]
     pub fn record_delivery_end(&self, token: &Arc<()>) -> u64 {
         let SendState {
@@ -170,7 +186,8 @@ impl ConnectionWriter {
         let end = output.sent + output.len() as u64;
         let (last_end, _) = last_delivery_end.get_or_insert_with(|| (end, token.clone()));
         *last_end = end;
-        // From now on, the position up to which the socket has the bytes must be exact, also with TLS or WebSocket.
+        // From now on, the position up to which the socket has the bytes must be exact, also with
+        // TLS or WebSocket.
         output.flushes_each_record = true;
         end
     }
@@ -193,7 +210,8 @@ impl ConnectionWriter {
         }
     }
 
-    /// Begins to close the connection, which takes no further delivery. Its output is aborted if the socket stalls before the end of the last delivered message.
+    /// Begins to close the connection, which takes no further delivery. Its output is aborted if
+    /// the socket stalls before the end of the last delivered message.
     pub fn close(&self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
@@ -205,7 +223,8 @@ impl ConnectionWriter {
         self.0.state.lock().abort();
     }
 
-    /// Returns a guard to hold while a message waits for the protocol's flow control. That counts like a full socket.
+    /// Returns a guard to hold while a message waits for the protocol's flow control. That counts
+    /// like a full socket.
     #[must_use]
     pub fn flow_control_guard(&self) -> Arc<()> {
         self.0.flow_control_guard.clone()
@@ -293,7 +312,8 @@ impl<T> Clone for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Queues a request, and wakes the receiver. Its `bytes` count toward the request memory of `writer`'s connection until it is taken.
+    /// Queues a request, and wakes the receiver. Its `bytes` count toward the request memory of
+    /// `writer`'s connection until it is taken.
     pub fn push(&self, request: T, writer: &ConnectionWriter, bytes: usize) {
         let mut state = self.0.lock();
         state.requests.push_back((
@@ -375,7 +395,8 @@ impl DuplexConnection {
         &self.writer
     }
 
-    /// Sends all buffered output, and then reads from the socket once. A protocol's handshake uses this before the connection's main loop runs.
+    /// Sends all buffered output, and then reads from the socket once. A protocol's handshake uses
+    /// this before the connection's main loop runs.
     pub async fn flush_and_read(&mut self) -> io::Result<()> {
         poll_fn(|context| {
             std::task::ready!(self.writer.0.state.lock().output.poll_send(
@@ -389,7 +410,9 @@ impl DuplexConnection {
         .await
     }
 
-    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `send_interval`, and treats a peer that is silent for longer than `peer_timeout` as gone. Zero switches either off.
+    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than
+    /// `send_interval`, and treats a peer that is silent for longer than `peer_timeout` as gone.
+    /// Zero switches either off.
     pub fn enable_heartbeats(
         &mut self,
         frame: &'static [u8],
@@ -418,7 +441,8 @@ impl DuplexConnection {
             });
     }
 
-    /// Serves the connection until it ends, and then releases its input buffer. Returns the protocol's reason for closing it, or `None` if the peer is gone.
+    /// Serves the connection until it ends, and then releases its input buffer. Returns the
+    /// protocol's reason for closing it, or `None` if the peer is gone.
     pub async fn run<P: DuplexProtocol>(
         &mut self,
         budget: &Budget,
@@ -437,7 +461,8 @@ impl DuplexConnection {
         close_reason
     }
 
-    /// Runs `work`, the cleanup of a closing connection, to its end. Meanwhile it keeps sending the connection's output, since that work may write last frames.
+    /// Runs `work`, the cleanup of a closing connection, to its end. Meanwhile it keeps sending the
+    /// connection's output, since that work may write last frames.
     pub async fn finish<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -448,7 +473,8 @@ impl DuplexConnection {
         .await
     }
 
-    /// Sends the last frames, and gives the peer some time to close the socket first. Some clients report a failure if the server closes first.
+    /// Sends the last frames, and gives the peer some time to close the socket first. Some clients
+    /// report a failure if the server closes first.
     pub async fn wait_for_peer(&mut self) {
         let closed = poll_fn(|context| {
             self.send_output(context);
@@ -461,9 +487,11 @@ impl DuplexConnection {
         timeout(LINGER_TIMEOUT, closed).await;
     }
 
-    /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames are dropped instead.
+    /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames
+    /// are dropped instead.
     ///
-    /// After an abort, or if queue messages were delivered on this connection, the client gets extra time to read what the socket already has. Those messages count as delivered.
+    /// After an abort, or if queue messages were delivered on this connection, the client gets
+    /// extra time to read what the socket already has. Those messages count as delivered.
     pub async fn close(self) {
         let DuplexConnection {
             mut stream,
@@ -491,7 +519,8 @@ impl DuplexConnection {
             .await;
         }
 
-        // TLS or WebSocket still buffers bytes of messages that count as undelivered, and have been requeued. A clean shutdown would flush them, so only the bare socket is shut down.
+        // TLS or WebSocket still buffers bytes of messages that count as undelivered, and have been
+        // requeued. A clean shutdown would flush them, so only the bare socket is shut down.
         let stream = if has_deliveries && output.flushed < output.sent {
             stream.into_socket()
         } else {
@@ -499,7 +528,8 @@ impl DuplexConnection {
         };
         drop(output);
 
-        // A closed socket would respond to the client's next frame with a reset, which destroys the messages that it has not read.
+        // A closed socket would respond to the client's next frame with a reset, which destroys the
+        // messages that it has not read.
         if let Some(mut stream) = stream {
             timeout(DRAIN_TIMEOUT, shut_down_and_drain(&mut stream)).await;
         }
@@ -511,7 +541,8 @@ impl DuplexConnection {
             && self.writer.write(|output| output.unshared_len()) < RESPONSE_BYTES_MAX
     }
 
-    /// The memory of all frames that were taken from the input. `incomplete` is what the protocol holds of incomplete messages.
+    /// The memory of all frames that were taken from the input. `incomplete` is what the protocol
+    /// holds of incomplete messages.
     fn decoded_memory(&self, incomplete: usize) -> DecodedMemory {
         let requests = self.writer.0.request_bytes.load(Relaxed);
         DecodedMemory {
@@ -520,9 +551,11 @@ impl DuplexConnection {
         }
     }
 
-    /// Makes one pass over the connection: reads frames, lets the protocol handle them, checks the timeouts, sends the output, and returns unneeded memory to the node's budget.
+    /// Makes one pass over the connection: reads frames, lets the protocol handle them, checks the
+    /// timeouts, sends the output, and returns unneeded memory to the node's budget.
     ///
-    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
+    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone
+    /// or too slow.
     fn poll<P: DuplexProtocol>(
         &mut self,
         context: &mut Context<'_>,
@@ -595,7 +628,8 @@ impl DuplexConnection {
         Ok(())
     }
 
-    /// Passes complete frames to the protocol and reads more, until the socket is empty, memory is short or `READS_PER_POLL_MAX` is reached.
+    /// Passes complete frames to the protocol and reads more, until the socket is empty, memory is
+    /// short or `READS_PER_POLL_MAX` is reached.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone.
     fn read_frames<P: DuplexProtocol>(
@@ -616,7 +650,9 @@ impl DuplexConnection {
             if request_bytes > request_bytes_before {
                 // A request is complete, so the timeout for a large message starts again.
                 self.large_message_timer = None;
-                // The connection has borrowed from the memory budget's reserve to finish one message, and others may be waiting for that. These frames may have finished it, so let the protocol handle them before reading more.
+                // The connection has borrowed from the memory budget's reserve to finish one
+                // message, and others may be waiting for that. These frames may have finished it,
+                // so let the protocol handle them before reading more.
                 if self.input.holds_reserve_memory() {
                     break;
                 }
@@ -646,7 +682,8 @@ impl DuplexConnection {
         Ok(())
     }
 
-    /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long. The peer's silence does not count while `is_paused`, because this side then does not read.
+    /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long.
+    /// The peer's silence does not count while `is_paused`, because this side then does not read.
     fn poll_heartbeats(&mut self, context: &mut Context<'_>, is_paused: bool) -> bool {
         let Some(Heartbeats {
             timer,
@@ -679,9 +716,12 @@ impl DuplexConnection {
         !incoming.max.is_zero() && incoming.elapsed > incoming.max
     }
 
-    /// Sends as much of the output as the socket accepts, and wakes the tasks that wait for progress or capacity. Returns the unsent bytes for the slow-consumer check, or `None` if nothing is held up.
+    /// Sends as much of the output as the socket accepts, and wakes the tasks that wait for
+    /// progress or capacity. Returns the unsent bytes for the slow-consumer check, or `None` if
+    /// nothing is held up.
     ///
-    /// A failed write only aborts the output, because what the peer has sent before may still be readable.
+    /// A failed write only aborts the output, because what the peer has sent before may still be
+    /// readable.
     fn send_output(&mut self, context: &mut Context<'_>) -> Option<UnsentBytes> {
         let mut state = self.writer.0.state.lock();
         if state.output.len() > 0
@@ -705,7 +745,8 @@ impl DuplexConnection {
             self.close_stall_timer = None;
         }
 
-        // A closing connection waits only a short time for the socket to take its last delivered message.
+        // A closing connection waits only a short time for the socket to take its last delivered
+        // message.
         let has_unsent_delivery = state.is_closed
             && state
                 .last_delivery_end
@@ -737,7 +778,8 @@ impl DuplexConnection {
     }
 }
 
-/// Whether a condition has been true for `duration` without a break. `condition` is its current value, and `timer` runs while it is true.
+/// Whether a condition has been true for `duration` without a break. `condition` is its current
+/// value, and `timer` runs while it is true.
 pub fn has_lasted(
     timer: &mut Option<Timer>,
     condition: bool,

@@ -1,7 +1,7 @@
 //! Collects the bytes of a connection, and splits them into frames.
 //!
-//! Reads go through the stack, so the buffer holds only what has arrived. Beyond a few kilobytes, that and the requests
-//! made of it count against the node's budget.
+//! Reads go through the stack, so the buffer holds only what has arrived. Beyond a few kilobytes,
+//! that and the requests made of it count against the node's budget.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -61,7 +61,8 @@ impl InputBuffer {
         std::mem::take(&mut self.buffer).freeze()
     }
 
-    /// Takes the first `len` bytes as one frame, and records that progress for the memory budget's stall detection. Returns `None` if fewer have arrived.
+    /// Takes the first `len` bytes as one frame, and records that progress for the memory budget's
+    /// stall detection. Returns `None` if fewer have arrived.
     pub fn take(&mut self, len: usize) -> Option<Bytes> {
         match len.cmp(&self.buffer.len()) {
             std::cmp::Ordering::Less => {
@@ -73,7 +74,8 @@ impl InputBuffer {
         }
     }
 
-    /// Reads from the stream once, into the buffer. The read goes through the stack, so that the buffer grows only by what has arrived. The end of the stream is an error.
+    /// Reads from the stream once, into the buffer. The read goes through the stack, so that the
+    /// buffer grows only by what has arrived. The end of the stream is an error.
     pub fn poll_fill(
         &mut self,
         context: &mut Context<'_>,
@@ -91,9 +93,11 @@ impl InputBuffer {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until the node's memory budget covers this input buffer and the frames that were `decoded` from it.
+    /// Waits until the node's memory budget covers this input buffer and the frames that were
+    /// `decoded` from it.
     ///
-    /// `complete_bytes` is an upper bound of the input that the unfinished messages still need, including what is buffered already.
+    /// `complete_bytes` is an upper bound of the input that the unfinished messages still need,
+    /// including what is buffered already.
     pub fn poll_reserve_memory(
         &mut self,
         context: &mut Context<'_>,
@@ -123,7 +127,8 @@ impl InputBuffer {
         self.account.has_loan()
     }
 
-    /// Returns the memory that this connection's input no longer needs to the node's budget. A connection calls this before it sleeps.
+    /// Returns the memory that this connection's input no longer needs to the node's budget. A
+    /// connection calls this before it sleeps.
     ///
     /// Fails if the connection has to close, because its peer stalls while others wait for memory.
     pub fn release_and_check_stall(
@@ -142,7 +147,8 @@ impl InputBuffer {
         }
 
         let awaited_from_peer = match read_state {
-            // Small incomplete messages are not charged to the budget, so the peer may take its time with them.
+            // Small incomplete messages are not charged to the budget, so the peer may take its
+            // time with them.
             ReadState::Active if demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES => {
                 AwaitedFromPeer::Input
             }
@@ -163,7 +169,8 @@ impl InputBuffer {
         });
     }
 
-    /// What this connection's input needs of the node's memory budget: its buffered bytes, and the frames that were `decoded` from them.
+    /// What this connection's input needs of the node's memory budget: its buffered bytes, and the
+    /// frames that were `decoded` from them.
     fn memory_demand(&self, decoded: DecodedMemory) -> InputUsage {
         let DecodedMemory { requests, partial } = decoded;
         InputUsage {

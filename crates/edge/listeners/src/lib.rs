@@ -1,5 +1,6 @@
-//! What all front ends need of their listeners: binding addresses, accepting and counting connections, TLS, WebSocket, logins,
-//! buffers within the budget, and an orderly stop. It knows no protocol.
+//! What all front ends need of their listeners: binding addresses, accepting and counting
+//! connections, TLS, WebSocket, logins, buffers within the budget, and an orderly stop. It knows no
+//! protocol.
 
 mod accept;
 mod backlog;

@@ -5,7 +5,9 @@ use security::{Caller, ConnectionInfo, LoginError, SecurityGuard};
 /// With this user name, the password is a bearer token.
 pub const BEARER_USER: &str = "$bearer";
 
-/// Authenticates a client by certificate, bearer token or password. `certified` is the user that its TLS certificate alone identifies. With the user name `BEARER_USER`, the password is a token. On a broker that requires no authentication, every client is anonymous.
+/// Authenticates a client by certificate, bearer token or password. `certified` is the user that
+/// its TLS certificate alone identifies. With the user name `BEARER_USER`, the password is a token.
+/// On a broker that requires no authentication, every client is anonymous.
 ///
 /// Returns `None` if the client has sent no credentials, and the broker requires them.
 #[env::boxed]

@@ -1,6 +1,7 @@
 //! The unsent frames of a connection, in order.
 //!
-//! A frame can depend on a save of the session. It then waits for that save, and so do all frames after it.
+//! A frame can depend on a save of the session. It then waits for that save, and so do all frames
+//! after it.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -41,9 +42,11 @@ pub struct OutputBuffer {
     needs_flush: bool,
     /// How many bytes the stream has accepted in total.
     pub(crate) sent: u64,
-    /// How many of the `sent` bytes have certainly reached the socket. TLS and WebSocket may still buffer the rest.
+    /// How many of the `sent` bytes have certainly reached the socket. TLS and WebSocket may still
+    /// buffer the rest.
     pub(crate) flushed: u64,
-    /// Whether TLS and WebSocket get one record at a time, so that the peer can read nothing after `flushed`.
+    /// Whether TLS and WebSocket get one record at a time, so that the peer can read nothing after
+    /// `flushed`.
     pub(crate) flushes_each_record: bool,
 }
 
@@ -71,7 +74,8 @@ impl OutputBuffer {
         self.len() - self.shared_bytes
     }
 
-    /// What the [`SlowConsumerMonitor`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
+    /// What the [`SlowConsumerMonitor`](crate::Backlog) counts after a pending send. Shared
+    /// payloads count where they were read.
     #[must_use]
     pub fn unsent(&self) -> Option<UnsentBytes> {
         (self.len() > 0).then(|| UnsentBytes {
@@ -93,7 +97,9 @@ impl OutputBuffer {
         self.put_payload_slice(payload, payload);
     }
 
-    /// Appends `payload`, a slice of `owner`, to the connection's output. A small payload is copied into `tail`, the buffer in which frames are encoded. A large one is queued by reference, and so shared with other connections that send it.
+    /// Appends `payload`, a slice of `owner`, to the connection's output. A small payload is copied
+    /// into `tail`, the buffer in which frames are encoded. A large one is queued by reference, and
+    /// so shared with other connections that send it.
     pub fn put_payload_slice(&mut self, payload: &[u8], owner: &Bytes) {
         if payload.len() <= COPIED_BYTES_MAX {
             self.tail.extend_from_slice(payload);
@@ -106,13 +112,15 @@ impl OutputBuffer {
         self.shared_bytes += payload.len();
         self.parts.push_back(Part {
             bytes: owner.slice_ref(payload),
-            // Like the frames before it, the payload may have to wait until the client's session has been stored.
+            // Like the frames before it, the payload may have to wait until the client's session
+            // has been stored.
             awaited_save: self.tail_awaited_save,
             is_shared: true,
         });
     }
 
-    /// Holds back all further frames until the save of the client's session with the number `save` has finished.
+    /// Holds back all further frames until the save of the client's session with the number `save`
+    /// has finished.
     pub fn hold_until_saved(&mut self, save: u64) {
         if save > self.tail_awaited_save {
             self.enqueue_tail();
@@ -120,7 +128,8 @@ impl OutputBuffer {
         }
     }
 
-    /// Drops the frames that wait for a save of the client's session after number `last_saved`. Frames that are added later wait for no save.
+    /// Drops the frames that wait for a save of the client's session after number `last_saved`.
+    /// Frames that are added later wait for no save.
     pub fn drop_unsaved(&mut self, last_saved: u64) {
         self.enqueue_tail();
         while let Some(part) = self
@@ -143,7 +152,8 @@ impl OutputBuffer {
 
     /// Writes the buffered frames to the stream with vectored writes, and flushes it.
     ///
-    /// A frame may wait until the client's session has been saved. Saves are numbered, and sending stops at the first frame that waits for one after `last_saved`.
+    /// A frame may wait until the client's session has been saved. Saves are numbered, and sending
+    /// stops at the first frame that waits for one after `last_saved`.
     pub fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -153,7 +163,8 @@ impl OutputBuffer {
         let record_bytes = stream.record_bytes();
         loop {
             let mut write_limit = usize::MAX;
-            // TLS and WebSocket buffer what is written. Flushing after each of their records shows exactly what the socket has.
+            // TLS and WebSocket buffer what is written. Flushing after each of their records shows
+            // exactly what the socket has.
             if self.flushes_each_record
                 && let Some(record_bytes) = record_bytes
             {
@@ -209,7 +220,8 @@ impl OutputBuffer {
         self.poll_flush(context, stream)
     }
 
-    /// Flushes the stream if it has accepted bytes since the last flush. All sent bytes have then reached the socket.
+    /// Flushes the stream if it has accepted bytes since the last flush. All sent bytes have then
+    /// reached the socket.
     fn poll_flush(
         &mut self,
         context: &mut Context<'_>,
@@ -248,9 +260,11 @@ impl OutputBuffer {
         }
     }
 
-    /// Moves `tail`, the buffer in which new frames are encoded, to the end of the send queue `parts`.
+    /// Moves `tail`, the buffer in which new frames are encoded, to the end of the send queue
+    /// `parts`.
     ///
-    /// Frames may have to wait until the client's session has been written to storage. `awaited_save` is the sequence number of that write.
+    /// Frames may have to wait until the client's session has been written to storage.
+    /// `awaited_save` is the sequence number of that write.
     fn enqueue_tail(&mut self) {
         if !self.tail.is_empty() {
             self.part_bytes += self.tail.len();
@@ -263,7 +277,8 @@ impl OutputBuffer {
     }
 }
 
-/// Sends the last frames, and closes the socket once the peer has closed its side or a timeout has passed. Closing it with unread input could destroy those frames at the client.
+/// Sends the last frames, and closes the socket once the peer has closed its side or a timeout has
+/// passed. Closing it with unread input could destroy those frames at the client.
 pub async fn linger(mut stream: Stream, mut output: OutputBuffer) {
     let closing = async {
         // `u64::MAX` releases all frames that wait for their session to be stored.

@@ -1,7 +1,8 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer begins each connection with the address of its client.
+//! The PROXY protocol, versions 1 and 2: a load balancer begins each connection with the address of
+//! its client.
 //!
-//! A listed address has to send the header, and no other may. If the header were optional, a client behind a balancer that sends none
-//! could claim any address.
+//! A listed address has to send the header, and no other may. If the header were optional, a client
+//! behind a balancer that sends none could claim any address.
 
 mod header;
 
@@ -15,7 +16,8 @@ use tokio::io::AsyncReadExt;
 
 use self::header::{ParsedHeader, parse};
 
-/// Marks a listener as being behind load balancers that use the PROXY protocol, if the settings list any. An empty list of ports means all ports.
+/// Marks a listener as being behind load balancers that use the PROXY protocol, if the settings
+/// list any. An empty list of ports means all ports.
 #[must_use]
 pub fn apply_proxy_settings(listener: Listener, config: &SecurityConfig) -> Listener {
     let is_listed = |address: SocketAddr| config.proxied_ports.contains(&address.port());
@@ -33,7 +35,8 @@ pub(crate) fn is_load_balancer(listener: &Listener, peer: IpAddr) -> bool {
     matches!(listener, Listener::Proxied(_, networks) if networks.iter().any(|network| is_in_network(network, peer) == Some(true)))
 }
 
-/// Reads the PROXY header and no byte more, because TLS may follow. Returns the client's address, if the header has one.
+/// Reads the PROXY header and no byte more, because TLS may follow. Returns the client's address,
+/// if the header has one.
 pub(crate) async fn read_client_address(stream: &mut Stream) -> io::Result<Option<SocketAddr>> {
     let mut bytes = Vec::new();
     loop {

@@ -1,6 +1,9 @@
 //! The memory of a transaction.
 //!
-//! While the budget has plenty of memory, a client may keep a transaction open for as long as it likes. What does not fit counts like an incomplete message: the connection waits for memory, and is closed if its client stalls while others wait. Only a transaction above a fixed size is rejected.
+//! While the budget has plenty of memory, a client may keep a transaction open for as long as it
+//! likes. What does not fit counts like an incomplete message: the connection waits for memory, and
+//! is closed if its client stalls while others wait. Only a transaction above a fixed size is
+//! rejected.
 
 use broker::budget::{Budget, RequestReservation, UNCOUNTED_INPUT_BYTES};
 use security::Caller;
@@ -32,7 +35,9 @@ enum UngrantedCharge {
 }
 
 impl TransactionMemory {
-    /// Starts to count the memory of a client's transaction. It is charged to `caller` in the node's memory budget, and what the budget does not grant is charged to the connection of `writer`.
+    /// Starts to count the memory of a client's transaction. It is charged to `caller` in the
+    /// node's memory budget, and what the budget does not grant is charged to the connection of
+    /// `writer`.
     #[must_use]
     pub fn new(
         budget: &Budget,
@@ -51,9 +56,11 @@ impl TransactionMemory {
         }
     }
 
-    /// Accounts for the `bytes` of one more operation in a client's transaction. Returns false if the transaction is too large.
+    /// Accounts for the `bytes` of one more operation in a client's transaction. Returns false if
+    /// the transaction is too large.
     ///
-    /// It first tries to reserve them in the node's memory budget. What the budget does not grant is charged to the connection, which slows its reading.
+    /// It first tries to reserve them in the node's memory budget. What the budget does not grant
+    /// is charged to the connection, which slows its reading.
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes + ITEM_OVERHEAD_BYTES;
         // The first few kilobytes are free.
@@ -78,13 +85,15 @@ impl TransactionMemory {
                 bytes_max,
             } => {
                 connection_charge.set(ungranted_bytes);
-                // A commit cannot wait for memory, so it may grow up to a limit that was fixed when it began.
+                // A commit cannot wait for memory, so it may grow up to a limit that was fixed when
+                // it began.
                 ungranted_bytes == 0 || self.bytes <= *bytes_max
             }
         }
     }
 
-    /// Records that the client has requested the commit, so that the memory no longer waits for more input.
+    /// Records that the client has requested the commit, so that the memory no longer waits for
+    /// more input.
     pub fn begin_commit(&mut self) {
         let load = self
             .writer

@@ -13,7 +13,8 @@ use crate::accept::accept_loop;
 use crate::counts::{ConnectionCounter, ConnectionPermit};
 use crate::tasks::Tasks;
 
-/// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
+/// The result of a handshake: the future that serves the connection, and the caller if one has
+/// authenticated.
 pub type HandshakeOutcome = (
     Pin<Box<dyn Future<Output = ()> + Send>>,
     Option<security::Caller>,
@@ -29,7 +30,8 @@ pub struct ConnectionAcceptor {
 }
 
 impl ConnectionAcceptor {
-    /// Creates the acceptor of one protocol, which does not listen yet. `counts` enforces its connection limits, and `table` lists its open connections for operators.
+    /// Creates the acceptor of one protocol, which does not listen yet. `counts` enforces its
+    /// connection limits, and `table` lists its open connections for operators.
     #[must_use]
     pub fn new(counts: Arc<ConnectionCounter>, table: &Arc<Connections>) -> ConnectionAcceptor {
         ConnectionAcceptor {
@@ -55,7 +57,8 @@ impl ConnectionAcceptor {
 
     /// Accepts the connections of a listener in a task whose panic stops the node.
     ///
-    /// `handshake` returns the future that serves the connection and the authenticated caller, or `None` if it fails. It is boxed, so that an established connection does not keep its memory.
+    /// `handshake` returns the future that serves the connection and the authenticated caller, or
+    /// `None` if it fails. It is boxed, so that an established connection does not keep its memory.
     pub fn listen<F>(
         &self,
         mut listener: Listener,

@@ -19,7 +19,8 @@ impl Tasks {
         self.spawn_boxed(Box::pin(async { drop(task.await) }));
     }
 
-    /// Runs a task until it ends or all tasks are stopped. If it panics, the supervisor stops the node.
+    /// Runs a task until it ends or all tasks are stopped. If it panics, the supervisor stops the
+    /// node.
     #[track_caller]
     pub fn spawn_supervised<T>(
         &self,
@@ -43,7 +44,8 @@ impl Tasks {
         });
     }
 
-    /// Returns a guard that [`Tasks::stop`] waits for. A child task holds one if it ends with a task that was spawned here.
+    /// Returns a guard that [`Tasks::stop`] waits for. A child task holds one if it ends with a
+    /// task that was spawned here.
     #[must_use]
     pub fn stop_guard(&self) -> impl Send + use<> {
         self.0.subscribe()

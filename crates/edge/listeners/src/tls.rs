@@ -1,4 +1,5 @@
-//! The TLS handshake of the front ends that share the node's certificate. Kafka's listeners have their own settings.
+//! The TLS handshake of the front ends that share the node's certificate. Kafka's listeners have
+//! their own settings.
 
 use std::io;
 use std::time::Duration;
@@ -17,7 +18,8 @@ pub enum Tls {
     Required,
 }
 
-/// Performs the TLS handshake if the connection uses TLS, and records the client's certificate in `connection_info`. `alpn_protocols` are the names offered through ALPN.
+/// Performs the TLS handshake if the connection uses TLS, and records the client's certificate in
+/// `connection_info`. `alpn_protocols` are the names offered through ALPN.
 #[env::boxed]
 pub async fn accept_tls(
     authenticator: &SecurityGuard,
@@ -44,7 +46,8 @@ pub async fn accept_tls(
         .ok_or(io::ErrorKind::TimedOut)?
 }
 
-/// Performs the TLS handshake if the connection uses TLS, without a time limit. Also returns the caller, if a client certificate alone authenticates it.
+/// Performs the TLS handshake if the connection uses TLS, without a time limit. Also returns the
+/// caller, if a client certificate alone authenticates it.
 #[env::boxed]
 pub async fn secure_with_login(
     authenticator: &SecurityGuard,

@@ -1,4 +1,5 @@
-//! Carries a stream of bytes in the messages of a WebSocket. The boundaries between received messages mean nothing.
+//! Carries a stream of bytes in the messages of a WebSocket. The boundaries between received
+//! messages mean nothing.
 
 use std::io;
 use std::net::IpAddr;
@@ -29,7 +30,8 @@ const WRITE_BYTES_MAX: usize = 64 << 10;
 pub struct HandshakeOptions<'a> {
     /// A client has to offer one of these, if there are any.
     pub subprotocols: &'a [&'static str],
-    /// The origins of web pages that may connect besides local ones. `None` allows all, for a broker that requires authentication.
+    /// The origins of web pages that may connect besides local ones. `None` allows all, for a
+    /// broker that requires authentication.
     pub origins: Option<&'a [String]>,
     /// The largest message.
     pub message_bytes_max: usize,
@@ -48,7 +50,9 @@ struct WebSocketLayer {
     is_text: bool,
 }
 
-/// Performs the WebSocket handshake, at any path, and returns the byte stream inside. `already_read` holds the bytes of the HTTP request that were read from `stream` before. The caller sets a time limit.
+/// Performs the WebSocket handshake, at any path, and returns the byte stream inside.
+/// `already_read` holds the bytes of the HTTP request that were read from `stream` before. The
+/// caller sets a time limit.
 pub async fn accept(
     stream: Stream,
     already_read: Bytes,
@@ -135,9 +139,12 @@ impl Callback for HandshakeOptions<'_> {
     }
 }
 
-/// Whether a web page from `origin` may open a WebSocket to a broker that requires no authentication. Otherwise any page could reach the broker through its visitor's browser.
+/// Whether a web page from `origin` may open a WebSocket to a broker that requires no
+/// authentication. Otherwise any page could reach the broker through its visitor's browser.
 ///
-/// Local and `allowed` origins may. So may an origin that equals `host`, the request's `Host` header, as some programs send it. That counts only for an IP address, because DNS rebinding can point any host name at the broker.
+/// Local and `allowed` origins may. So may an origin that equals `host`, the request's `Host`
+/// header, as some programs send it. That counts only for an IP address, because DNS rebinding can
+/// point any host name at the broker.
 fn is_origin_allowed(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
     let uri = origin
@@ -175,7 +182,8 @@ impl Layer for WebSocketLayer {
 }
 
 impl AsyncRead for WebSocketLayer {
-    /// Reads the payloads of WebSocket messages as one stream of bytes. A text message is an error unless the protocol is text.
+    /// Reads the payloads of WebSocket messages as one stream of bytes. A text message is an error
+    /// unless the protocol is text.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -204,7 +212,8 @@ impl AsyncRead for WebSocketLayer {
 }
 
 impl AsyncWrite for WebSocketLayer {
-    /// Sends up to `WRITE_BYTES_MAX` bytes as one WebSocket message: as text if the protocol is text and they are valid UTF-8, and otherwise as binary.
+    /// Sends up to `WRITE_BYTES_MAX` bytes as one WebSocket message: as text if the protocol is
+    /// text and they are valid UTF-8, and otherwise as binary.
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -29,7 +29,8 @@ pub const APPLICATION_ID_HEADERS: [&str; 4] =
 pub const AMQP_HEADER_PREFIX: &str = "amqp.";
 /// Precedes a header of an AMQP or STOMP message whose name [is reserved](is_reserved).
 pub const AMQP_ESCAPE_PREFIX: &str = "amqp.user.";
-/// The header with the exchange that a message was published to. Without it, that is the default exchange.
+/// The header with the exchange that a message was published to. Without it, that is the default
+/// exchange.
 pub const EXCHANGE_HEADER: &str = "amqp.exchange";
 
 /// The header with the id of a message.
@@ -47,7 +48,8 @@ pub const HOST_HEADER: &str = "rocketmq.host";
 pub const TRACE_HEADER: &str = "rocketmq.trace";
 /// The priority.
 pub const PRIORITY_HEADER: &str = "rocketmq.priority";
-/// The sender of a half or delayed message, on a broker that requires authentication; see [`owner_hash`].
+/// The sender of a half or delayed message, on a broker that requires authentication; see
+/// [`owner_hash`].
 pub const OWNER_HEADER: &str = records::stamps::ROCKETMQ_OWNER;
 /// Marks a message of a lite topic. It has no value.
 pub const LITE_HEADER: &str = "rocketmq.lite";
@@ -56,17 +58,21 @@ pub const GZIP_HEADER: &str = "rocketmq.gzip";
 /// Marks a transactional message. It has no value.
 pub const TRANSACTION_HEADER: &str = "rocketmq.transaction";
 
-/// The group of the producers that are asked about a half message. Only the Remoting protocol has one.
+/// The group of the producers that are asked about a half message. Only the Remoting protocol has
+/// one.
 pub const PRODUCER_GROUP_HEADER: &str = "rocketmq.producer.group";
 /// A number of the application, which the Remoting protocol calls the flag.
 pub const FLAG_HEADER: &str = "rocketmq.flag";
 /// In a retry topic: the failures and the original position of a message.
 pub const RETRY_HEADER: &str = records::stamps::ROCKETMQ_RETRY;
 
-/// This prefix and a topic name form the name of a pseudo-group, whose dead letters are that topic's unresolved transactions.
+/// This prefix and a topic name form the name of a pseudo-group, whose dead letters are that
+/// topic's unresolved transactions.
 pub const UNRESOLVED_GROUP_PREFIX: &str = "unresolved.";
 
-/// Returns the message id of a record. That is the id in its headers, which the broker sets on a copy such as a dead letter and a RocketMQ producer sets itself. Otherwise it is derived from the record's position and a checksum of its content.
+/// Returns the message id of a record. That is the id in its headers, which the broker sets on a
+/// copy such as a dead letter and a RocketMQ producer sets itself. Otherwise it is derived from the
+/// record's position and a checksum of its content.
 #[must_use]
 pub fn full_message_id<'a>(
     record: &Record<'a>,
@@ -86,7 +92,8 @@ pub fn full_message_id<'a>(
         .map_or_else(|| derive().into(), Cow::Borrowed)
 }
 
-/// Returns the message id of a record as RocketMQ's consumers get it: the producer's own id, or else one derived from the original record's topic, partition, offset and timestamp.
+/// Returns the message id of a record as RocketMQ's consumers get it: the producer's own id, or
+/// else one derived from the original record's topic, partition, offset and timestamp.
 #[must_use]
 pub fn short_message_id<'a>(
     record: &Record<'a>,
@@ -126,7 +133,8 @@ fn stored_id<'a>(record: &Record<'a>, header: &str) -> Option<&'a str> {
     header_text(record, header).filter(|id| !id.is_empty())
 }
 
-/// An opaque hash of the caller's principal. It marks the owner of a message without showing the user's name to consumers.
+/// An opaque hash of the caller's principal. It marks the owner of a message without showing the
+/// user's name to consumers.
 #[must_use]
 pub fn owner_hash(caller: &Caller) -> String {
     hash_principal(caller.principal())
@@ -145,7 +153,8 @@ fn hash_principal(principal: &str) -> String {
     hex::encode(&digest.expose()[..16])
 }
 
-/// Whether a half or delayed message belongs to `owner`. One that was sent without authentication belongs to everybody.
+/// Whether a half or delayed message belongs to `owner`. One that was sent without authentication
+/// belongs to everybody.
 #[must_use]
 pub fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
     header_text(record, OWNER_HEADER).is_none_or(|stored_owner| stored_owner == owner)
@@ -159,15 +168,16 @@ pub fn header_text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
     str::from_utf8(value?).ok()
 }
 
-/// The key that orders a message, which RocketMQ calls its message group. The keys of records from other producers do not count,
-/// since most Kafka producers ask for no order.
+/// The key that orders a message, which RocketMQ calls its message group. The keys of records from
+/// other producers do not count, since most Kafka producers ask for no order.
 #[must_use]
 pub fn message_group<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
     let key = record.key?;
     header_text(record, ID_HEADER).is_some().then_some(key)
 }
 
-/// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.
+/// Whether a header means something to the broker or to one of its protocols. A client's own header
+/// must not pose as one.
 #[must_use]
 pub fn is_reserved_header(name: &str) -> bool {
     [
@@ -182,7 +192,9 @@ pub fn is_reserved_header(name: &str) -> bool {
         || [CONTENT_TYPE, CORRELATION_ID, REPLY_TO].contains(&name)
 }
 
-/// Returns the headers of a record that consumers of every protocol may see. The `amqp.*` headers are left out, because they repeat the message in AMQP's own encoding. Escaped headers of the application stay.
+/// Returns the headers of a record that consumers of every protocol may see. The `amqp.*` headers
+/// are left out, because they repeat the message in AMQP's own encoding. Escaped headers of the
+/// application stay.
 pub fn protocol_neutral_headers<'a>(
     record: &Record<'a>,
 ) -> impl Iterator<Item = records::stamps::Header<'a>> + Clone + use<'a> {

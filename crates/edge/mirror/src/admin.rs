@@ -1,6 +1,7 @@
 //! Handles each [`MirrorRequest`].
 //!
-//! A mirror writes topics, offsets and ACLs with a node's permissions, and authenticates with the operator's file. So only a super user changes one.
+//! A mirror writes topics, offsets and ACLs with a node's permissions, and authenticates with the
+//! operator's file. So only a super user changes one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,7 +98,8 @@ pub(crate) struct MirrorAdmin {
     mirrors: Arc<MirrorService>,
 }
 
-/// What the stopped partitions of a resumed mirror do about records that the source has deleted before they were copied.
+/// What the stopped partitions of a resumed mirror do about records that the source has deleted
+/// before they were copied.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Gaps {
     Skip,
@@ -158,7 +160,8 @@ impl MirrorAdmin {
 
     /// The status of one mirror, or of all, without the topics that the caller may not describe.
     ///
-    /// Problems and reasons name topics, groups and files, so only callers who may read the cluster's settings see them.
+    /// Problems and reasons name topics, groups and files, so only callers who may read the
+    /// cluster's settings see them.
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|name| self.find_mirror(name)).transpose()?;
@@ -191,9 +194,12 @@ impl MirrorAdmin {
         Ok(statuses)
     }
 
-    /// Changes the mirror `name`, which only a super user may do. Awaits the future that builds the change, submits the change to the controller, and writes the outcome to the audit log as `operation`. Returns the mirror's new status.
+    /// Changes the mirror `name`, which only a super user may do. Awaits the future that builds the
+    /// change, submits the change to the controller, and writes the outcome to the audit log as
+    /// `operation`. Returns the mirror's new status.
     ///
-    /// While a mirror copies schemas, their subjects are read-only in the local registry. If the change ends that copying, this makes them writable again.
+    /// While a mirror copies schemas, their subjects are read-only in the local registry. If the
+    /// change ends that copying, this makes them writable again.
     async fn apply_change(
         &self,
         operation: &str,
@@ -232,12 +238,14 @@ impl MirrorAdmin {
             .await)
     }
 
-    /// Connects to the source cluster with this name within `SOURCE_WAIT`. Rejects a Walser that is too old, and this cluster itself.
+    /// Connects to the source cluster with this name within `SOURCE_WAIT`. Rejects a Walser that is
+    /// too old, and this cluster itself.
     #[env::boxed]
     async fn connect_source(&self, source: &str) -> Result<Source> {
         let connecting = async {
             let source = self.mirrors.connect_source(source).await?;
-            // Only the check matters here: a Walser that is too old has no isolation level that returns all its records.
+            // Only the check matters here: a Walser that is too old has no isolation level that
+            // returns all its records.
             let _isolation_level = fetch_isolation_level(
                 &source
                     .cluster
@@ -258,7 +266,8 @@ impl MirrorAdmin {
         Ok(source)
     }
 
-    /// Returns the change that creates a mirror of the cluster `source`. First checks both names, the selection of topics and groups in `choice`, and that the source can be used.
+    /// Returns the change that creates a mirror of the cluster `source`. First checks both names,
+    /// the selection of topics and groups in `choice`, and that the source can be used.
     async fn prepare_create(
         &self,
         name: &str,
@@ -299,9 +308,11 @@ impl MirrorAdmin {
             .await
     }
 
-    /// Builds the change that resumes a paused mirror and its stopped partitions. `gaps` says whether they may skip records that the source has deleted before they were copied.
+    /// Builds the change that resumes a paused mirror and its stopped partitions. `gaps` says
+    /// whether they may skip records that the source has deleted before they were copied.
     ///
-    /// It adopts the source's current cluster id, or keeps the stored one if the source does not respond.
+    /// It adopts the source's current cluster id, or keeps the stored one if the source does not
+    /// respond.
     async fn prepare_resume(&self, name: &str, gaps: Gaps) -> Result<MirrorChange> {
         let accepts_gaps = gaps == Gaps::Skip;
         let mirror = self.find_mirror(name)?;
@@ -314,7 +325,8 @@ impl MirrorAdmin {
             .ok()
             .filter(|id| !id.is_empty())
             .unwrap_or(mirror.cluster_id);
-        // Only a stopped partition may skip a gap. A partition that finds one is "waiting" for `DOUBT` before it stops, and the operator may resume in that time. So wait for the stop.
+        // Only a stopped partition may skip a gap. A partition that finds one is "waiting" for
+        // `DOUBT` before it stops, and the operator may resume in that time. So wait for the stop.
         let deadline = Deadline::after(if accepts_gaps {
             2 * DOUBT
         } else {
@@ -342,11 +354,14 @@ impl MirrorAdmin {
         })
     }
 
-    /// Lists what would be left behind at the source cluster if the mirror were promoted, which makes its topics writable. The list names topics and groups that only the source has, so only a super user may see it.
+    /// Lists what would be left behind at the source cluster if the mirror were promoted, which
+    /// makes its topics writable. The list names topics and groups that only the source has, so
+    /// only a super user may see it.
     async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
         self.require_super_user()?;
         let mirror = self.find_mirror(name)?;
-        // A restore from a backup has no source cluster. From the stage `Opening` on, the promotion cannot be cancelled any more.
+        // A restore from a backup has no source cluster. From the stage `Opening` on, the promotion
+        // cannot be cancelled any more.
         if mirror.is_restore()
             || matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
         {
@@ -355,9 +370,12 @@ impl MirrorAdmin {
         Ok(checklist::build_checklist(&self.mirrors, name, &mirror).await)
     }
 
-    /// Returns the offset at which a promoted mirror stopped copying in each partition. `walser mirror copy-back` copies the later records back to the former source. Fails if the mirror is not promoted.
+    /// Returns the offset at which a promoted mirror stopped copying in each partition.
+    /// `walser mirror copy-back` copies the later records back to the former source. Fails if the
+    /// mirror is not promoted.
     ///
-    /// It also requires the permissions that this command needs later: to see all groups, and the configs of the topics.
+    /// It also requires the permissions that this command needs later: to see all groups, and the
+    /// configs of the topics.
     fn describe_promotion(&self, name: &str) -> Result<Promotion> {
         self.agent
             .require(Action::DescribeConfigs, Resource::CLUSTER)?;
@@ -375,7 +393,8 @@ impl MirrorAdmin {
                 .require(Action::Describe, Resource::topic(&topic.name))?;
             self.agent
                 .require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
-            // The seal records where copying ended. A partition that was added after the promotion has none, and all its records are new.
+            // The seal records where copying ended. A partition that was added after the promotion
+            // has none, and all its records are new.
             let ends = topic.partitions.iter().map(|partition| {
                 match partition.mirror.as_ref().map(|state| &state.phase) {
                     Some(MirrorPhase::Open(seal)) => seal.end,
@@ -399,7 +418,8 @@ impl MirrorAdmin {
         })
     }
 
-    /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a commit of the run's offsets.
+    /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a
+    /// commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
         self.describe_promotion(&claim.name)?;
         self.agent.require(
@@ -411,7 +431,9 @@ impl MirrorAdmin {
             .await
     }
 
-    /// Builds the change that begins a promotion, after which the mirror's topics take writes. Fails if a partition has stopped copying, or if the expected source cluster cannot be reached.
+    /// Builds the change that begins a promotion, after which the mirror's topics take writes.
+    /// Fails if a partition has stopped copying, or if the expected source cluster cannot be
+    /// reached.
     async fn prepare_promote(&self, name: &str) -> Result<MirrorChange> {
         let mirror = self.find_mirror(name)?;
         ensure_not_restoring(&mirror)?;
@@ -438,7 +460,8 @@ impl MirrorAdmin {
         Ok(MirrorChange::EnterStage(MirrorStage::Promoting))
     }
 
-    /// Builds the change that deletes a mirror. Fails while a promotion is opening its partitions for writes, or while it has topics of an unfinished restore from a backup.
+    /// Builds the change that deletes a mirror. Fails while a promotion is opening its partitions
+    /// for writes, or while it has topics of an unfinished restore from a backup.
     fn prepare_delete(&self, name: &str) -> Result<MirrorChange> {
         Kind::Conflict.ensure(
             self.find_mirror(name)?.stage != MirrorStage::Opening,
@@ -465,7 +488,9 @@ impl MirrorAdmin {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
-    /// The topics that store AMQP queues and that the caller may describe. Another cluster's mirror skips them, because a copy would not know which messages are acknowledged. A stream queue has no acknowledgements to lose, so its topic is not listed.
+    /// The topics that store AMQP queues and that the caller may describe. Another cluster's mirror
+    /// skips them, because a copy would not know which messages are acknowledged. A stream queue
+    /// has no acknowledgements to lose, so its topic is not listed.
     fn queue_topics(&self) -> Vec<String> {
         let image = self.mirrors.node().image();
         let topics = image
@@ -479,7 +504,9 @@ impl MirrorAdmin {
             .collect()
     }
 
-    /// Collects what the former source cluster `cluster_id` needs to become a mirror of this one, from the mirrors of it that were promoted here: their merged patterns, the ACLs that they have copied, and where copying ended in their topics.
+    /// Collects what the former source cluster `cluster_id` needs to become a mirror of this one,
+    /// from the mirrors of it that were promoted here: their merged patterns, the ACLs that they
+    /// have copied, and where copying ended in their topics.
     fn reversal_info(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent
             .require(Action::DescribeConfigs, Resource::CLUSTER)?;
@@ -491,8 +518,8 @@ impl MirrorAdmin {
             mirror.cluster_id == cluster_id && mirror.stage == MirrorStage::Promoted
         }) {
             choice.topics.extend_from_slice(&mirror.choice.topics);
-            // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
-            // a group that moved early.
+            // Keep only the exclusions that all mirrors share. So a topic that one mirror left to
+            // another is mirrored back too, and so is a group that moved early.
             if topics.is_empty() {
                 choice.excluded.clone_from(&mirror.choice.excluded);
             } else {
@@ -516,7 +543,8 @@ impl MirrorAdmin {
                     .topics_of_mirror(name)
                     .filter(|topic| self.can_describe_topic(&topic.name))
                     .filter_map(|topic| {
-                        // A negative `synced_ms` encodes flags about this copy, which say nothing about the log of the former source.
+                        // A negative `synced_ms` encodes flags about this copy, which say nothing
+                        // about the log of the former source.
                         let without_flags = |state: &MirroredPartition| MirroredPartition {
                             synced_ms: state.synced_ms.max(0),
                             ..state.clone()
@@ -543,9 +571,11 @@ impl MirrorAdmin {
         Ok((choice, acls, topics))
     }
 
-    /// Fails back after a promotion: makes this cluster, the former source, a mirror of the promoted cluster `source`.
+    /// Fails back after a promotion: makes this cluster, the former source, a mirror of the
+    /// promoted cluster `source`.
     ///
-    /// Records here that the other cluster never copied have to leave the log, and are quarantined. Returns each topic and partition with the offset at which they begin.
+    /// Records here that the other cluster never copied have to leave the log, and are quarantined.
+    /// Returns each topic and partition with the offset at which they begin.
     #[env::boxed]
     async fn reverse(
         &self,
@@ -576,7 +606,8 @@ impl MirrorAdmin {
                     .await?,
             )?;
 
-        // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
+        // Track the ACLs that the other cluster has copied, so that they are removed here once they
+        // are removed there.
         acls.retain(|acl| choice.acls && acls::is_mirrored_kind(acl));
         // A topic that is gone here is copied anew.
         reversals.retain(|reversal| {

@@ -1,6 +1,8 @@
-//! What the cluster keeps for `walser mirror copy-back`: a lease, so that two runs do not copy the same records, and a group.
+//! What the cluster keeps for `walser mirror copy-back`: a lease, so that two runs do not copy the
+//! same records, and a group.
 //!
-//! The lease is in the metadata, so it outlasts a change of controller. A run renews its lease long before the end, and stops if it cannot.
+//! The lease is in the metadata, so it outlasts a change of controller. A run renews its lease long
+//! before the end, and stops if it cannot.
 
 use std::time::Duration;
 
@@ -8,8 +10,8 @@ use broker::Node;
 use gateway::Result;
 use serde::{Deserialize, Serialize};
 
-/// With the name of a mirror, the group that remembers how far its records are copied back. The text beside each of its offsets ends
-/// with the offset that the former source had reached then.
+/// With the name of a mirror, the group that remembers how far its records are copied back. The
+/// text beside each of its offsets ends with the offset that the former source had reached then.
 pub const COPY_BACK_GROUP: &str = "walser-copy-back-";
 /// A lease ends this long after its last renewal.
 pub const LEASE_TIME: Duration = Duration::from_secs(15);

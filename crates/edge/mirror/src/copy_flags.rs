@@ -1,4 +1,5 @@
-//! What `MirroredPartition::synced_ms` says. Beside times, it has negative values that encode flags.
+//! What `MirroredPartition::synced_ms` says. Beside times, it has negative values that encode
+//! flags.
 
 use metadata::mirrors::{MirrorStep, MirroredPartition};
 
@@ -23,7 +24,8 @@ impl CopyFlags {
         }
     }
 
-    /// The state change that stores these flags of a mirrored partition in the metadata. They share a field with the time of the last sync: negative values are flags, and 0 means neither.
+    /// The state change that stores these flags of a mirrored partition in the metadata. They share
+    /// a field with the time of the last sync: negative values are flags, and 0 means neither.
     pub(crate) fn to_step(self) -> MirrorStep {
         MirrorStep::Synced(match (self.is_initial_copy, self.needs_deletion_check) {
             (true, true) => FIRST_COPY_UNCHECKED,

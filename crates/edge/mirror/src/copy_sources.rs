@@ -1,5 +1,5 @@
-//! Copies the source's record of which topics hold copies of others. A Walser source applies the deny ACLs of a topic to its dead letters
-//! and retries, and their mirrors have to do the same.
+//! Copies the source's record of which topics hold copies of others. A Walser source applies the
+//! deny ACLs of a topic to its dead letters and retries, and their mirrors have to do the same.
 
 use client::Connection;
 use gateway::admin::{self, AdminRequest};
@@ -11,7 +11,9 @@ use crate::limits::SOURCE_WAIT;
 use crate::mirrors::MirrorService;
 use crate::patterns;
 
-/// Asks a Walser source which topics have sent copies of their records, such as dead letters and retries, to the mirrored topics. Records that here, so that the deny ACLs of the original topic also cover those copies in this cluster.
+/// Asks a Walser source which topics have sent copies of their records, such as dead letters and
+/// retries, to the mirrored topics. Records that here, so that the deny ACLs of the original topic
+/// also cover those copies in this cluster.
 pub(crate) async fn sync_copy_sources(
     mirrors: &MirrorService,
     mirror: &Mirror,

@@ -1,6 +1,8 @@
 //! Copies the records of the partitions that this node leads.
 //!
-//! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`fetch`] task fetches from one node of the source for all its ready workers. So a worker needs no lock, and a slow node of the source holds up only its own partitions.
+//! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it,
+//! and a [`fetch`] task fetches from one node of the source for all its ready workers. So a worker
+//! needs no lock, and a slow node of the source holds up only its own partitions.
 
 mod compare;
 mod deletions;
@@ -57,7 +59,9 @@ struct CopyScheduler {
     throttled_until: Duration,
 }
 
-/// Copies the partitions of the mirror `name` that this node leads, until the mirror is deleted. Each partition has a worker, which holds its state and is lent to a task for each fetch or comparison.
+/// Copies the partitions of the mirror `name` that this node leads, until the mirror is deleted.
+/// Each partition has a worker, which holds its state and is lent to a task for each fetch or
+/// comparison.
 ///
 /// The loop wakes when a task ends, the metadata changes or a worker is due.
 pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
@@ -92,7 +96,8 @@ pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
             Some(first) = scheduler.tasks.join_next() => {
                 let others = Vec::from_iter(std::iter::from_fn(|| scheduler.tasks.try_join_next()));
                 for joined in std::iter::once(first).chain(others) {
-                    // A task only fails by a panic, which stops the process. So its error and its workers can be ignored.
+                    // A task only fails by a panic, which stops the process. So its error and its
+                    // workers can be ignored.
                     needs_refresh |= joined.is_ok_and(|result| scheduler.handle_task_result(result, mirror));
                 }
             }
@@ -107,7 +112,9 @@ impl CopyScheduler {
         self.mirrors.node().env.clock.monotonic()
     }
 
-    /// Keeps one worker, which holds the state of copying, for each partition of the mirror that this node leads. Replaces the workers of an old leader epoch. Drops those of partitions that have moved away, or that a promotion has made writable.
+    /// Keeps one worker, which holds the state of copying, for each partition of the mirror that
+    /// this node leads. Replaces the workers of an old leader epoch. Drops those of partitions that
+    /// have moved away, or that a promotion has made writable.
     fn refresh_workers(&mut self, image: &Image) {
         let mut previous = std::mem::take(&mut self.idle_workers);
         for topic in image.topics_of_mirror(&self.name) {
@@ -146,7 +153,9 @@ impl CopyScheduler {
             .retain(|key, _| !previous.contains_key(key));
     }
 
-    /// Starts tasks for the idle partition workers that can make progress now: connecting to the source, submitting state changes to the controller, comparing logs, and fetching. Returns how long to wait before the next call.
+    /// Starts tasks for the idle partition workers that can make progress now: connecting to the
+    /// source, submitting state changes to the controller, comparing logs, and fetching. Returns
+    /// how long to wait before the next call.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
         let now = self.now();
         let mut pause = IDLE_POLL_INTERVAL;
@@ -171,7 +180,8 @@ impl CopyScheduler {
                 }
                 NextAction::SubmitStep(step) => steps.push((*key, step)),
                 action => {
-                    // A comparison that has failed may succeed with new connections, which read the source's file again.
+                    // A comparison that has failed may succeed with new connections, which read the
+                    // source's file again.
                     needs_connection |= action == NextAction::VerifyAgainstSource
                         && worker.progress.problem.is_some();
                     to_prepare.push((worker.paused_until, *key, action));
@@ -208,7 +218,8 @@ impl CopyScheduler {
             });
         }
 
-        // Serve the workers that have waited longest, so that those which keep failing slowly do not starve the others.
+        // Serve the workers that have waited longest, so that those which keep failing slowly do
+        // not starve the others.
         to_prepare.sort_unstable_by_key(|(paused_until, ..)| *paused_until);
         for (_, key, action) in to_prepare
             .into_iter()
@@ -247,7 +258,8 @@ impl CopyScheduler {
         self.idle_workers.remove(&key)
     }
 
-    /// Applies the result of a finished task, and makes its partition workers idle again. Returns whether one of them belongs to a leader epoch that has ended.
+    /// Applies the result of a finished task, and makes its partition workers idle again. Returns
+    /// whether one of them belongs to a leader epoch that has ended.
     fn handle_task_result(&mut self, result: TaskResult, mirror: &Mirror) -> bool {
         let workers = match result {
             TaskResult::Connected(connected) => {
@@ -278,7 +290,8 @@ impl CopyScheduler {
             }
             TaskResult::Fetched(node, workers, bytes) => {
                 self.nodes_with_fetch.remove(&node);
-                // Delay the next fetches by the time that these bytes take at the mirror's rate limit.
+                // Delay the next fetches by the time that these bytes take at the mirror's rate
+                // limit.
                 if let Some(rate) = mirror.choice.rate {
                     let transfer_time =
                         Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));

@@ -1,4 +1,5 @@
-//! Runs the two tasks of each mirror for as long as it exists. Without a mirror, it only looks at each version of the metadata.
+//! Runs the two tasks of each mirror for as long as it exists. Without a mirror, it only looks at
+//! each version of the metadata.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,13 +9,15 @@ use env::JoinSet;
 use crate::mirrors::MirrorService;
 use crate::{copying, following};
 
-/// Runs two tasks for each mirror in the metadata, and aborts them when the mirror is deleted: one copies records, and the other syncs topics, groups, ACLs and schemas.
+/// Runs two tasks for each mirror in the metadata, and aborts them when the mirror is deleted: one
+/// copies records, and the other syncs topics, groups, ACLs and schemas.
 pub(crate) async fn run_mirrors(mirrors: Arc<MirrorService>) {
     let mut metadata_updates = mirrors.node().applied_version.subscribe();
     let mut running = HashMap::new();
     loop {
         let image = mirrors.node().image();
-        // The source is part of the key, as a mirror can be deleted and created again between two metadata images.
+        // The source is part of the key, as a mirror can be deleted and created again between two
+        // metadata images.
         let desired = Vec::from_iter(
             image
                 .mirrors()

@@ -1,4 +1,5 @@
-//! What the controller's node does for a mirror: it syncs the source's topics, groups, ACLs and schemas, and ends a promotion.
+//! What the controller's node does for a mirror: it syncs the source's topics, groups, ACLs and
+//! schemas, and ends a promotion.
 
 pub(crate) mod acls;
 pub(crate) mod checklist;
@@ -39,7 +40,9 @@ pub(crate) async fn run_sync_loops(mirrors: Arc<MirrorService>, name: String) {
     .await;
 }
 
-/// Repeats one `task` that syncs metadata from a mirror's source cluster, and publishes its problems for operators. Idles unless this node is the controller, and ends when the mirror is deleted.
+/// Repeats one `task` that syncs metadata from a mirror's source cluster, and publishes its
+/// problems for operators. Idles unless this node is the controller, and ends when the mirror is
+/// deleted.
 async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
     let mut source = None;
     let mut cache = groups::GroupCache::default();
@@ -104,7 +107,9 @@ async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
     }
 }
 
-/// Waits until the mirror `name` is deleted, or differs from `previous` in its stage, its selection of topics and groups (`choice`) or its source's cluster id. Also returns when this node becomes or stops being the controller.
+/// Waits until the mirror `name` is deleted, or differs from `previous` in its stage, its selection
+/// of topics and groups (`choice`) or its source's cluster id. Also returns when this node becomes
+/// or stops being the controller.
 async fn wait_for_change(
     mirrors: &MirrorService,
     name: &str,
@@ -128,7 +133,8 @@ async fn wait_for_change(
     }
 }
 
-/// Runs one `task` that syncs metadata from a mirror's source cluster once, and returns its problems for operators. `cached_source` keeps the client of the source between runs.
+/// Runs one `task` that syncs metadata from a mirror's source cluster once, and returns its
+/// problems for operators. `cached_source` keeps the client of the source between runs.
 #[env::boxed]
 async fn sync_once(
     mirrors: &MirrorService,
@@ -182,7 +188,8 @@ async fn sync_once(
                 problems.extend(promotion::resume_outdated_partitions(&sync).await.err());
             }
             let is_complete = problems.is_empty();
-            // Every partition has all records of the source, so the promotion can do its final sync.
+            // Every partition has all records of the source, so the promotion can do its final
+            // sync.
             if mirror.stage == MirrorStage::Promoting
                 && is_complete
                 && promotion::are_all_sealed(&sync)
@@ -208,7 +215,9 @@ async fn sync_once(
     }
 }
 
-/// Warns about the mirror's patterns that match no topic or group at the source, and about selected topics that are skipped. These warnings do not hold up a promotion. Errors of the source are ignored, because the sync of topics reports them.
+/// Warns about the mirror's patterns that match no topic or group at the source, and about selected
+/// topics that are skipped. These warnings do not hold up a promotion. Errors of the source are
+/// ignored, because the sync of topics reports them.
 async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
     let choice = &sync.mirror.choice;
     let mut problems = Vec::new();

@@ -1,8 +1,10 @@
-//! Mirrors: read-only copies of another cluster's topics, with the same batches at the same offsets.
+//! Mirrors: read-only copies of another cluster's topics, with the same batches at the same
+//! offsets.
 //!
-//! The leader of each partition copies its records ([`copying`]). The controller's node follows the source's topics, groups, ACLs and
-//! schemas, and ends a promotion ([`following`]). Both keep nothing that a successor would need: the state is in the metadata.
-//! docs/design/mirrors.md has the reasons.
+//! The leader of each partition copies its records ([`copying`]). The controller's node follows the
+//! source's topics, groups, ACLs and schemas, and ends a promotion ([`following`]). Both keep
+//! nothing that a successor would need: the state is in the metadata. docs/design/mirrors.md has
+//! the reasons.
 
 mod admin;
 mod copy_back;
@@ -40,7 +42,8 @@ pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
 
-/// Starts mirroring on this node, and registers its handlers for admin and inter-node requests. `outbound_env` is the `Env` without the TLS between nodes, for connections to source clusters.
+/// Starts mirroring on this node, and registers its handlers for admin and inter-node requests.
+/// `outbound_env` is the `Env` without the TLS between nodes, for connections to source clusters.
 pub fn attach(gateway: &Gateway, outbound_env: Env) {
     let mirrors = Arc::new(MirrorService::new(gateway, outbound_env));
     gateway

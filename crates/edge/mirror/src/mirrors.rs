@@ -16,7 +16,8 @@ use crate::node_keys::NodeKeys;
 use crate::progress::Progress;
 use crate::source::Source;
 
-/// A part of the controller's work. Each has its own loop, so that many schemas hold up neither the offsets of groups nor a revoked ACL.
+/// A part of the controller's work. Each has its own loop, so that many schemas hold up neither the
+/// offsets of groups nor a revoked ACL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SyncTask {
     /// Topics, groups and the promotion.
@@ -100,7 +101,9 @@ impl MirrorService {
         PendingFetch { mirrors: self, key }
     }
 
-    /// The progress of a mirrored partition that this node leads. If a fetch or a check has waited `SILENCE_MS` for the source cluster, this reports a problem, long before the request times out.
+    /// The progress of a mirrored partition that this node leads. If a fetch or a check has waited
+    /// `SILENCE_MS` for the source cluster, this reports a problem, long before the request times
+    /// out.
     pub(crate) fn progress_of(
         &self,
         mirror_name: &str,
@@ -150,7 +153,8 @@ impl MirrorService {
         .await
     }
 
-    /// Submits state changes of mirrored partitions to the controller, and returns once this node has applied them. One that comes too late is left out.
+    /// Submits state changes of mirrored partitions to the controller, and returns once this node
+    /// has applied them. One that comes too late is left out.
     pub(crate) async fn submit_steps(
         &self,
         steps: Vec<(PartitionAtEpoch, MirrorStep)>,
@@ -159,7 +163,8 @@ impl MirrorService {
             .await
     }
 
-    /// Submits an operation to the controller, and waits for it. A rejection becomes [`Kind::Conflict`].
+    /// Submits an operation to the controller, and waits for it. A rejection becomes
+    /// [`Kind::Conflict`].
     async fn submit(&self, operation: Operation) -> Result<()> {
         self.node()
             .submit_update(operation)
@@ -167,7 +172,8 @@ impl MirrorService {
             .map_err(|rejection| Kind::Conflict.error(rejection))
     }
 
-    /// Replaces the problems that one sync task reports for the mirror `name`, and logs up to ten new ones.
+    /// Replaces the problems that one sync task reports for the mirror `name`, and logs up to ten
+    /// new ones.
     pub(crate) fn set_problems(&self, name: &str, task: SyncTask, messages: Vec<String>) {
         let mut problems = self.problems.lock();
         let previous = problems.entry((name.to_owned(), task)).or_default();

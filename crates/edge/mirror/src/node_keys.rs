@@ -1,7 +1,8 @@
-//! The certificate keys that the nodes of this cluster use, so that a copied revocation locks out no node.
+//! The certificate keys that the nodes of this cluster use, so that a copied revocation locks out
+//! no node.
 //!
-//! A node that is down cannot answer. Its last answer and the subjects of the other nodes stand in for it. The answers are only in the
-//! memory of the node that has asked.
+//! A node that is down cannot answer. Its last answer and the subjects of the other nodes stand in
+//! for it. The answers are only in the memory of the node that has asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,8 @@ pub(crate) struct KeysInUse {
 }
 
 impl KeysInUse {
-    /// Asks all live nodes which certificate keys they use. `remembered` keeps their responses between calls, and stands in for the nodes that are down.
+    /// Asks all live nodes which certificate keys they use. `remembered` keeps their responses
+    /// between calls, and stands in for the nodes that are down.
     #[env::boxed]
     pub(crate) async fn gather(
         client: &InternalClient,
@@ -81,12 +83,14 @@ impl KeysInUse {
         keys
     }
 
-    /// A live node that has not responded. The quorum may depend on it, so no key is safe to revoke until it responds or is fenced.
+    /// A live node that has not responded. The quorum may depend on it, so no key is safe to revoke
+    /// until it responds or is fenced.
     pub(crate) fn unresponsive_node(&self) -> Option<NodeId> {
         self.unresponsive_node
     }
 
-    /// Returns the reason to postpone revoking a certificate key: a node uses the key, or a node that is down may use it. `subject` is the certificate's, and empty if it is unknown.
+    /// Returns the reason to postpone revoking a certificate key: a node uses the key, or a node
+    /// that is down may use it. `subject` is the certificate's, and empty if it is unknown.
     pub(crate) fn reason_to_postpone(&self, key_id: &str, subject: &str) -> Option<String> {
         if let Some((node, _)) = self
             .by_node
@@ -100,12 +104,14 @@ impl KeysInUse {
 
         let mut node_subjects = self.by_node.values().flat_map(|keys| keys.0.values());
         let node = if subject.is_empty() {
-            // Without a subject, the key could be that of any node that is down and has never reported its keys.
+            // Without a subject, the key could be that of any node that is down and has never
+            // reported its keys.
             self.fenced_nodes
                 .iter()
                 .find(|node| !self.by_node.contains_key(*node))?
         } else if node_subjects.any(|node_subject| node_subject == subject) {
-            // The certificate has a node's subject, and a node that is down may have changed its key since it reported.
+            // The certificate has a node's subject, and a node that is down may have changed its
+            // key since it reported.
             self.fenced_nodes.first()?
         } else {
             return None;

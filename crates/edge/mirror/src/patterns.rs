@@ -1,4 +1,5 @@
-//! The patterns that choose topics and groups. Both `*` and `.*` stand for any text, so globs and the usual expressions work.
+//! The patterns that choose topics and groups. Both `*` and `.*` stand for any text, so globs and
+//! the usual expressions work.
 
 use metadata::mirrors::{Choice, matches_glob};
 
@@ -53,7 +54,8 @@ pub(crate) fn selects_group(choice: &Choice, name: &str) -> bool {
     matches(&choice.groups, name) && !matches(&choice.excluded_groups, name)
 }
 
-/// Validates the topic and group patterns and the rate limit of a mirror. Rejects patterns that would silently match nothing.
+/// Validates the topic and group patterns and the rate limit of a mirror. Rejects patterns that
+/// would silently match nothing.
 pub(crate) fn validate_selection(choice: &Choice) -> Result<(), String> {
     let is_topic_char = |c: char| c.is_ascii_alphanumeric() || "._-*".contains(c);
     let is_group_char = |c: char| !c.is_control() && !"\\^$|()[]+?".contains(c);

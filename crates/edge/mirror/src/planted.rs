@@ -1,4 +1,5 @@
-//! Switches a guard off, so that `compat/tools/mirror` can prove that its check fails without it. Only a build with the feature `planted` can.
+//! Switches a guard off, so that `compat/tools/mirror` can prove that its check fails without it.
+//! Only a build with the feature `planted` can.
 
 /// Whether `MIRROR_FAULT` names this guard.
 pub(crate) fn is_disabled_for_test(guard: &str) -> bool {

@@ -11,7 +11,8 @@ pub(crate) struct Progress {
     pub(crate) has_open_transaction: bool,
     /// The copy has all that the source had at this time.
     pub(crate) synced_ms: Option<i64>,
-    /// The timestamp of the last batch, which stands in for `synced_ms` until the copy has caught up once.
+    /// The timestamp of the last batch, which stands in for `synced_ms` until the copy has caught
+    /// up once.
     pub(crate) last_batch_ms: Option<i64>,
     /// Whether the source is known to have the copy's records now.
     pub(crate) is_verified: bool,

@@ -6,7 +6,8 @@ use uuid::Uuid;
 
 use crate::copy_back::Claim;
 
-/// A request about the mirror with a name. All changes respond with its [`Status`], unless they say otherwise.
+/// A request about the mirror with a name. All changes respond with its [`Status`], unless they say
+/// otherwise.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MirrorRequest {
     /// Responds with a list that has the status of one mirror, or of all.
@@ -23,8 +24,9 @@ pub enum MirrorRequest {
     Promote(String, bool),
     /// Deletes the mirror. Responds with nothing.
     Delete(String),
-    /// Makes this cluster a mirror of the one that has promoted its topics, which this source names. With `false`, it changes nothing.
-    /// Responds with each topic and partition, and the offset from which on its records are quarantined.
+    /// Makes this cluster a mirror of the one that has promoted its topics, which this source
+    /// names. With `false`, it changes nothing. Responds with each topic and partition, and the
+    /// offset from which on its records are quarantined.
     Reverse(String, String, bool),
     /// Responds with what the former source with this cluster id needs for a `Reverse`.
     Promoted(String),

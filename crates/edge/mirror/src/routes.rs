@@ -1,4 +1,5 @@
-//! Mirrors in the HTTP API. A promotion asks questions and cannot be taken back, so only the command line has it.
+//! Mirrors in the HTTP API. A promotion asks questions and cannot be taken back, so only the
+//! command line has it.
 
 use broker::access::Action;
 use http::api::page::All;

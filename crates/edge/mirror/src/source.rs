@@ -1,6 +1,8 @@
-//! The cluster that a mirror copies. A file in `mirror.sources.dir` has its address and login, as Kafka's clients read them.
+//! The cluster that a mirror copies. A file in `mirror.sources.dir` has its address and login, as
+//! Kafka's clients read them.
 //!
-//! Each new connection reads the file again, so a new password needs no restart. No error quotes a secret.
+//! Each new connection reads the file again, so a new password needs no restart. No error quotes a
+//! secret.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -51,7 +53,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl Source {
-    /// Connects to the source cluster `name`, with the client settings in the file `name.properties` in `sources_dir`.
+    /// Connects to the source cluster `name`, with the client settings in the file
+    /// `name.properties` in `sources_dir`.
     #[env::boxed]
     pub(crate) async fn connect(
         outbound_env: &Env,
@@ -108,7 +111,8 @@ impl Source {
         self.cluster.info().cluster_id.unwrap_or_default()
     }
 
-    /// Fails unless the source has the cluster id `id`. Another cluster's ACLs and offsets would replace the copied ones.
+    /// Fails unless the source has the cluster id `id`. Another cluster's ACLs and offsets would
+    /// replace the copied ones.
     pub(crate) fn ensure_cluster_id(&self, id: &str) -> Result<(), String> {
         match self.cluster_id() {
             actual if actual == id => Ok(()),
@@ -121,7 +125,9 @@ impl Source {
         }
     }
 
-    /// Rejects a source cluster that lacks the APIs, the authorizer or the schema registry for what the mirror selects in `choice`. Missing permissions are not checked, as the mirror's status reports them.
+    /// Rejects a source cluster that lacks the APIs, the authorizer or the schema registry for what
+    /// the mirror selects in `choice`. Missing permissions are not checked, as the mirror's status
+    /// reports them.
     #[env::boxed]
     pub(crate) async fn check_capabilities(&self, choice: &Choice) -> Result<(), String> {
         let node = self
@@ -171,7 +177,8 @@ impl Source {
         Ok(())
     }
 
-    /// A client of the source's schema registry: the one that its settings file names, or else the built-in one of a Walser cluster.
+    /// A client of the source's schema registry: the one that its settings file names, or else the
+    /// built-in one of a Walser cluster.
     pub(crate) async fn registry(&self) -> Result<RegistryClient, String> {
         if !self.has_registry_url() {
             let cluster = self.cluster.clone();
@@ -220,7 +227,9 @@ fn missing_api<R: Request>(node: &Connection, version_min: i16) -> Option<String
     (!has_it).then(|| format!("{} v{version_min}", R::KEY.name()))
 }
 
-/// The isolation level with which a node of the source sends all that it has stored: `read_uncommitted` for Kafka. Walser has its own level for that, which includes records with delayed delivery.
+/// The isolation level with which a node of the source sends all that it has stored:
+/// `read_uncommitted` for Kafka. Walser has its own level for that, which includes records with
+/// delayed delivery.
 pub(crate) fn fetch_isolation_level(node: &Connection) -> Result<i8, String> {
     match node.versions().feature(wire::WALSER) {
         None => Ok(0),

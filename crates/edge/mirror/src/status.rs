@@ -1,4 +1,5 @@
-//! What operators see of mirrors: the metadata, with what the leaders and the controller's node know.
+//! What operators see of mirrors: the metadata, with what the leaders and the controller's node
+//! know.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::progress::Progress;
 
 /// A node that answers later is left out.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Health names a mirror whose attempts have failed for so long. An election at the source ends sooner.
+/// Health names a mirror whose attempts have failed for so long. An election at the source ends
+/// sooner.
 const STALLED_MS: i64 = 15_000;
 
 /// One mirror.
@@ -87,7 +89,8 @@ struct LeaderReport {
 
 link::request!(ReportRequest, "mirrors.report", Read, Background => gateway::Result<NodeReport>);
 
-/// Handles a [`ReportRequest`] from another node: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
+/// Handles a [`ReportRequest`] from another node: the progress of the mirror's partitions that this
+/// node leads, and the problems that this node has seen.
 pub(crate) async fn handle_report_request(
     mirrors: Arc<MirrorService>,
     ReportRequest(name): ReportRequest,
@@ -112,7 +115,8 @@ pub(crate) async fn handle_report_request(
 }
 
 impl MirrorService {
-    /// Whether a failure that began at `since_ms` has lasted long enough for the health check to report it.
+    /// Whether a failure that began at `since_ms` has lasted long enough for the health check to
+    /// report it.
     fn has_lasted(&self, since_ms: Option<i64>) -> bool {
         since_ms.is_some_and(|since_ms| self.internal_client.now_ms() - since_ms >= STALLED_MS)
     }
@@ -147,7 +151,8 @@ impl MirrorService {
         reports.collect()
     }
 
-    /// The partitions of a mirror whose leaders have verified that the local log matches the source's.
+    /// The partitions of a mirror whose leaders have verified that the local log matches the
+    /// source's.
     pub(crate) async fn verified_partitions(
         &self,
         image: &Image,
@@ -160,7 +165,8 @@ impl MirrorService {
         verified.map(|(partition, _)| partition).collect()
     }
 
-    /// Asks all live nodes about the mirror `name`. Returns the leaders' reports by partition, and the distinct problems. Nodes that do not respond are left out.
+    /// Asks all live nodes about the mirror `name`. Returns the leaders' reports by partition, and
+    /// the distinct problems. Nodes that do not respond are left out.
     #[env::boxed]
     async fn collect_reports(
         &self,
@@ -192,7 +198,8 @@ impl MirrorService {
         (by_partition, problems)
     }
 
-    /// Builds the status of a mirror from the metadata and the reports of all nodes. `None` if there is no such mirror.
+    /// Builds the status of a mirror from the metadata and the reports of all nodes. `None` if
+    /// there is no such mirror.
     pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
         let mirror = image.mirror(name)?;
         let (mut leader_reports, mut problems) = self.collect_reports(image, name).await;
@@ -245,7 +252,8 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
     })
 }
 
-/// Builds the status of one mirrored partition from its metadata and its leader's `report`, which is `None` if the leader did not respond.
+/// Builds the status of one mirrored partition from its metadata and its leader's `report`, which
+/// is `None` if the leader did not respond.
 fn partition_status(
     topic: &str,
     partition: i32,
@@ -307,7 +315,8 @@ fn partition_status(
 
 /// A mirror is a reader of its source. Its one consumer is this cluster.
 impl Inspect for MirrorService {
-    /// The names of the mirrors that the health check reports as stalled. They are not paused, and copying one of their partitions on this node has been failing for `STALLED_MS`.
+    /// The names of the mirrors that the health check reports as stalled. They are not paused, and
+    /// copying one of their partitions on this node has been failing for `STALLED_MS`.
     fn stalled_mirrors(&self) -> Vec<String> {
         let image = self.node().image();
         let is_stalled = |name: &str| {
@@ -333,7 +342,8 @@ impl Inspect for MirrorService {
         lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
-    /// Reports each mirrored partition that this node leads as a consumer for monitoring, whose backlog is the lag behind the source.
+    /// Reports each mirrored partition that this node leads as a consumer for monitoring, whose
+    /// backlog is the lag behind the source.
     fn reader_backlogs<'a>(
         &'a self,
         _: &'a Inspector,
@@ -354,7 +364,8 @@ impl Inspect for MirrorService {
                         let is_current = progress.problem.is_none()
                             && mirror.stage != MirrorStage::Paused
                             && progress.lag(end) == Some(0);
-                        // A lag of zero is only reported while the source responds, because it may be out of date otherwise.
+                        // A lag of zero is only reported while the source responds, because it may
+                        // be out of date otherwise.
                         reader.backlog.waiting =
                             progress.lag(end).filter(|lag| *lag > 0 || is_current);
                         reader.backlog.oldest = if is_current {

@@ -176,7 +176,8 @@ pub(crate) async fn list_users(call: Call, (): ()) -> Result<Json<List<User>>> {
     }))
 }
 
-/// Creates a user or sets its password. By default, a changed password ends the user's connections and tokens.
+/// Creates a user or sets its password. By default, a changed password ends the user's connections
+/// and tokens.
 pub(crate) async fn set_user(
     call: Call,
     Json(Password {
@@ -209,7 +210,8 @@ pub(crate) async fn set_user(
     apply_policy_changes(&call, changes).await
 }
 
-/// Previews the deletion of a user: what it would end and leave behind, or why it would be rejected.
+/// Previews the deletion of a user: what it would end and leave behind, or why it would be
+/// rejected.
 pub(crate) async fn preview_user_deletion(
     call: Call,
     (): (),
@@ -277,7 +279,8 @@ pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()>
     apply_policy_changes(&call, vec![PolicyChange::RemoveAcl(broker_acl)]).await
 }
 
-/// Tells whether this node would allow a principal an action on a resource, and why. The address defaults to the caller's.
+/// Tells whether this node would allow a principal an action on a resource, and why. The address
+/// defaults to the caller's.
 pub(crate) async fn test_permission(
     call: Call,
     Query(params): Query<AclTestQuery>,
@@ -327,7 +330,8 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
         ("client-id", &quota.client_id),
         ("ip", &quota.ip),
     ];
-    // `<default>` means the default entity, unless the client repeats the `problem` of a listed quota that has this literal name.
+    // `<default>` means the default entity, unless the client repeats the `problem` of a listed
+    // quota that has this literal name.
     let is_literal_name = |name: &&str| *name != DEFAULT_ENTITY || quota.problem.is_some();
     let parts = parts.map(|(entity_type, name)| {
         Some((entity_type, Some(name.as_deref()?).filter(is_literal_name)))
@@ -338,7 +342,8 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
         // A new quota gets the normalized names, and is rejected if it could match no client.
         literal_entity.normalize_and_check().map_err(invalid)?
     } else {
-        // A stored quota is removed by the name that the list shows, however odd that is. Any other name is normalized.
+        // A stored quota is removed by the name that the list shows, however odd that is. Any other
+        // name is normalized.
         let policy = call.gateway().guard().policy();
         let is_stored = policy
             .quotas()

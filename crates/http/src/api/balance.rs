@@ -1,4 +1,5 @@
-//! The placement of replicas: each node's load, the reassignments, and the commands for the balancer.
+//! The placement of replicas: each node's load, the reassignments, and the commands for the
+//! balancer.
 
 use broker::{BalanceCommand, MoveReason, NodeId, PartitionMove, ServiceState};
 use schemars::JsonSchema;
@@ -69,7 +70,8 @@ pub(crate) struct Factor {
     replication_factor: u16,
 }
 
-/// Shows the replicas and leaders of each node, and the running and planned reassignments. With `dry_run`, the planned ones include those that a rebalance would add.
+/// Shows the replicas and leaders of each node, and the running and planned reassignments. With
+/// `dry_run`, the planned ones include those that a rebalance would add.
 pub(crate) async fn describe_balance(
     call: Call,
     Query(query): Query<BalanceQuery>,
@@ -165,7 +167,8 @@ pub(crate) async fn remove_node(call: Call, (): ()) -> Result<()> {
     set_node_state(&call, ServiceState::Leaving).await
 }
 
-/// Tells the balancer whether the node in the path serves, is drained of its leaders, or leaves the cluster.
+/// Tells the balancer whether the node in the path serves, is drained of its leaders, or leaves the
+/// cluster.
 async fn set_node_state(call: &Call, state: ServiceState) -> Result<()> {
     let node = call.integer_path_param("node")?;
     Ok(call

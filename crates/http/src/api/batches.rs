@@ -1,4 +1,5 @@
-//! Assigns the records of a produce request to partitions and batches, in the same way as an earlier attempt with its idempotency key.
+//! Assigns the records of a produce request to partitions and batches, in the same way as an
+//! earlier attempt with its idempotency key.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,9 @@ pub(super) struct PartitionRecords {
 impl PartitionAssignment {
     /// Validates the records of a produce request, and assigns them to partitions.
     ///
-    /// A retry with the same idempotency key has to use the same partitions to be deduplicated. So if partitions were added within `dedup_window_ms`, this first looks for an attempt that was stored with an earlier partition count.
+    /// A retry with the same idempotency key has to use the same partitions to be deduplicated. So
+    /// if partitions were added within `dedup_window_ms`, this first looks for an attempt that was
+    /// stored with an earlier partition count.
     pub(super) async fn resolve(
         agent: &Agent,
         topic: &TopicImage,
@@ -77,7 +80,8 @@ impl PartitionAssignment {
         ))
     }
 
-    /// Asks the partitions which batches earlier attempts with this idempotency key have stored, so that a retry can form the same batches. Returns whether there are any.
+    /// Asks the partitions which batches earlier attempts with this idempotency key have stored, so
+    /// that a retry can form the same batches. Returns whether there are any.
     pub(super) async fn load_stored_batches(
         &mut self,
         agent: &Agent,
@@ -102,7 +106,9 @@ impl PartitionAssignment {
 }
 
 impl PartitionRecords {
-    /// Splits this partition's records into batches, and returns the indexes into `records` for each. It first repeats the batches that an earlier attempt has stored, so that they are deduplicated. New ones have at most `bytes_max`, but at least one record.
+    /// Splits this partition's records into batches, and returns the indexes into `records` for
+    /// each. It first repeats the batches that an earlier attempt has stored, so that they are
+    /// deduplicated. New ones have at most `bytes_max`, but at least one record.
     pub(super) fn split_into_batches(
         &self,
         records: &[RecordInput],
@@ -149,7 +155,8 @@ fn validate_records(topic: &TopicImage, records: &[RecordInput]) -> Result<()> {
     Ok(())
 }
 
-/// Groups the indexes of the records by partition: the one that a record names, or else the one for its key. Records with neither go to the partition of `fallback_key`, so they stay in order.
+/// Groups the indexes of the records by partition: the one that a record names, or else the one for
+/// its key. Records with neither go to the partition of `fallback_key`, so they stay in order.
 fn assign_partitions(
     records: &[RecordInput],
     fallback_key: &[u8],

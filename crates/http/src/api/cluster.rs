@@ -101,7 +101,8 @@ fn first_address(node: &BrokerImage) -> String {
         .unwrap_or_default()
 }
 
-/// Describes the cluster: its nodes and topics from the metadata, and the totals and their history from the statistics last collected from all nodes.
+/// Describes the cluster: its nodes and topics from the metadata, and the totals and their history
+/// from the statistics last collected from all nodes.
 pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>> {
     let stats = call.gateway().stats_collector().cluster_stats().await;
     let gateway = call.gateway();
@@ -143,7 +144,8 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
     }))
 }
 
-/// Lists the nodes, each with its role in the metadata quorum, and with its partition counts and disks from the statistics last collected from all nodes.
+/// Lists the nodes, each with its role in the metadata quorum, and with its partition counts and
+/// disks from the statistics last collected from all nodes.
 pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     let stats = call.gateway().stats_collector().cluster_stats().await;
     let image = call.gateway().image();
@@ -195,7 +197,8 @@ pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     page.map(Json)
 }
 
-/// Lists the recent changes of leaders, without the topics that the caller may not describe. An election without a partition is one of the controller.
+/// Lists the recent changes of leaders, without the topics that the caller may not describe. An
+/// election without a partition is one of the controller.
 pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>> {
     let not_preferred = call
         .gateway()

@@ -1,7 +1,7 @@
 //! Dead letters: counted by error, listed, redriven and discarded.
 //!
-//! A request works for about a second and returns a cursor. The cursor keeps the ends that the first request saw,
-//! so records that fail again do not keep a redrive running.
+//! A request works for about a second and returns a cursor. The cursor keeps the ends that the
+//! first request saw, so records that fail again do not keep a redrive running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,7 +119,8 @@ pub(crate) struct SettleResponse {
     first_cursor: Option<String>,
 }
 
-/// One request's scan of the open dead letters of a topic: those that are neither redriven nor discarded.
+/// One request's scan of the open dead letters of a topic: those that are neither redriven nor
+/// discarded.
 struct DeadLetterScan<'a> {
     call: &'a Call,
     topic_id: broker::TopicId,
@@ -133,7 +134,9 @@ struct DeadLetterScan<'a> {
 }
 
 impl<'a> DeadLetterScan<'a> {
-    /// Starts a scan of a dead-letter topic, limited to the offsets that the query's cursor has left. A cursor has the start offsets and the end offsets, separated by `~`. Waits for a permit first, because concurrent searches are limited.
+    /// Starts a scan of a dead-letter topic, limited to the offsets that the query's cursor has
+    /// left. A cursor has the start offsets and the end offsets, separated by `~`. Waits for a
+    /// permit first, because concurrent searches are limited.
     async fn open(
         call: &'a Call,
         topic: &'a TopicImage,
@@ -179,7 +182,8 @@ impl<'a> DeadLetterScan<'a> {
         })
     }
 
-    /// The next dead letter that matches the query and is neither redriven nor discarded. `None` at the end of the topic, or once the request's budget of time or bytes is used up.
+    /// The next dead letter that matches the query and is neither redriven nor discarded. `None` at
+    /// the end of the topic, or once the request's budget of time or bytes is used up.
     async fn next(&mut self) -> gateway::Result<Option<dead_letters::DeadLetter>> {
         let DeadLetterQuery {
             reason,
@@ -218,7 +222,8 @@ impl<'a> DeadLetterScan<'a> {
         Ok(None)
     }
 
-    /// Releases the search permit, and charges the fetch quota, which may sleep. Returns the cursor for the next request, or `None` if nothing is left.
+    /// Releases the search permit, and charges the fetch quota, which may sleep. Returns the cursor
+    /// for the next request, or `None` if nothing is left.
     async fn finish(mut self) -> Option<String> {
         self.search_permit = None;
         self.call
@@ -228,7 +233,8 @@ impl<'a> DeadLetterScan<'a> {
         self.cursor()
     }
 
-    /// The cursor for the offsets that are not read yet, as `TOPIC_ID/STARTS~ENDS`. `None` if nothing is left.
+    /// The cursor for the offsets that are not read yet, as `TOPIC_ID/STARTS~ENDS`. `None` if
+    /// nothing is left.
     fn cursor(&self) -> Option<String> {
         let (unread, _) = self.reader.remaining();
         let starts = cursor::format_positions(
@@ -248,7 +254,9 @@ impl<'a> DeadLetterScan<'a> {
     }
 }
 
-/// Counts the dead letters that are neither redriven nor discarded, by reason, group and source topic, the most frequent first. Each count has the oldest and the newest timestamp. The response has a cursor if the scan is not finished.
+/// Counts the dead letters that are neither redriven nor discarded, by reason, group and source
+/// topic, the most frequent first. Each count has the oldest and the newest timestamp. The response
+/// has a cursor if the scan is not finished.
 pub(crate) async fn count_dead_letter_errors(
     call: Call,
     Query(query): Query<DeadLetterQuery>,
@@ -288,7 +296,8 @@ pub(crate) async fn count_dead_letter_errors(
     }))
 }
 
-/// Counts a group's dead letters that are neither redriven nor discarded, by the partition that they come from. The bool says whether the scan reached the end within its budget.
+/// Counts a group's dead letters that are neither redriven nor discarded, by the partition that
+/// they come from. The bool says whether the scan reached the end within its budget.
 pub(super) async fn count_by_source(
     call: &Call,
     topic: &TopicImage,
@@ -306,7 +315,8 @@ pub(super) async fn count_by_source(
     Ok((counts, scan.finish().await.is_none()))
 }
 
-/// Lists one page of the dead letters that are neither redriven nor discarded, each with its original record.
+/// Lists one page of the dead letters that are neither redriven nor discarded, each with its
+/// original record.
 pub(crate) async fn list_dead_letters(
     call: Call,
     Query(query): Query<DeadLetterQuery>,
@@ -344,7 +354,8 @@ pub(crate) async fn list_dead_letters(
     }))
 }
 
-/// Sends the records of the selected dead letters to their source topics again, or to the topic `to`.
+/// Sends the records of the selected dead letters to their source topics again, or to the topic
+/// `to`.
 pub(crate) async fn redrive_dead_letters(
     call: Call,
     Json(mut selection): Json<Selection>,
@@ -370,7 +381,8 @@ pub(crate) async fn discard_dead_letters(
     settle_exclusively(call, selection, DeadLetterAction::Discard).await
 }
 
-/// Redrives or discards the selected dead letters while no other request does so on the same topic. It runs in a task of its own, so it finishes even if the client disconnects.
+/// Redrives or discards the selected dead letters while no other request does so on the same topic.
+/// It runs in a task of its own, so it finishes even if the client disconnects.
 async fn settle_exclusively(
     call: Call,
     selection: Selection,
@@ -390,7 +402,9 @@ async fn settle_exclusively(
         .map_err(|_| crate::error::internal("the node is stopping"))?
 }
 
-/// Redrives or discards ("settles") the selected dead letters, as many as one request's budget allows. The caller has to be allowed to write to the ledger, the internal topic that records which ones are settled.
+/// Redrives or discards ("settles") the selected dead letters, as many as one request's budget
+/// allows. The caller has to be allowed to write to the ledger, the internal topic that records
+/// which ones are settled.
 async fn settle(
     call: &Call,
     selection: Selection,

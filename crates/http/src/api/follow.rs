@@ -67,7 +67,8 @@ impl StreamQuery {
     }
 }
 
-/// Streams a topic's records over a WebSocket if the request asks for an upgrade, and otherwise as Server-Sent Events.
+/// Streams a topic's records over a WebSocket if the request asks for an upgrade, and otherwise as
+/// Server-Sent Events.
 pub(crate) async fn stream_records(
     mut call: Call,
     Query(query): Query<StreamQuery>,
@@ -93,7 +94,8 @@ pub fn event_stream_response(body: Body) -> Response {
     response
 }
 
-/// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
+/// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if
+/// a limit is reached.
 pub fn acquire_stream_permit(call: &Call) -> Result<PoolReservation> {
     let permit = call
         .app
@@ -104,7 +106,9 @@ pub fn acquire_stream_permit(call: &Call) -> Result<PoolReservation> {
     })
 }
 
-/// Opens the endless stream of record events for the topic in the path. It resumes at the client's last event id, or else starts at `from`. The first event is `Ready`, and an error ends the stream with a `Failure`.
+/// Opens the endless stream of record events for the topic in the path. It resumes at the client's
+/// last event id, or else starts at `from`. The first event is `Ready`, and an error ends the
+/// stream with a `Failure`.
 async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'static, Events>> {
     let permit = acquire_stream_permit(&call)?;
     let isolation = query.isolation();

@@ -1,4 +1,5 @@
-//! Groups of all kinds. The list comes from the statistics last collected from all nodes, and one group from its coordinator.
+//! Groups of all kinds. The list comes from the statistics last collected from all nodes, and one
+//! group from its coordinator.
 //!
 //! Topics that the caller may not describe are left out, and do not count towards the lag.
 
@@ -80,7 +81,8 @@ pub(crate) struct GroupListQuery {
     limit: Option<usize>,
 }
 
-/// Lists one page of the groups that the caller may describe. Their lag counts only the topics that the caller may describe.
+/// Lists one page of the groups that the caller may describe. Their lag counts only the topics that
+/// the caller may describe.
 pub(crate) async fn list_groups(
     call: Call,
     Query(query): Query<GroupListQuery>,
@@ -135,7 +137,8 @@ pub(crate) async fn list_groups(
     page.map(Json)
 }
 
-/// Fills in the lag, in messages, of each committed offset that has none. It stays unknown if the partition's leader does not respond.
+/// Fills in the lag, in messages, of each committed offset that has none. It stays unknown if the
+/// partition's leader does not respond.
 pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffsets) {
     let mut positions = Vec::new();
     let mut missing_lags = Vec::new();
@@ -158,7 +161,8 @@ pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffset
     }
 }
 
-/// Describes the group in the path: its members, and its committed offset and lag in each partition. Topics that the caller may not describe are left out.
+/// Describes the group in the path: its members, and its committed offset and lag in each
+/// partition. Topics that the caller may not describe are left out.
 pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all_topics) =
         call.agent.describe_group(call.path_param("group")).await?;

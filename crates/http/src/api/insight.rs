@@ -78,7 +78,8 @@ pub(crate) struct Stopping {
     reasons: Vec<String>,
 }
 
-/// Tells whether every partition would still accept writes without the node in the path, and if not, why.
+/// Tells whether every partition would still accept writes without the node in the path, and if
+/// not, why.
 pub(crate) async fn can_stop_node(call: Call, (): ()) -> Result<Json<Stopping>> {
     let node = call
         .path_param("node")

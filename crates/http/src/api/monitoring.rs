@@ -32,7 +32,8 @@ enum ViewName {
     KafkaExporter,
 }
 
-/// Renders the metrics in the OpenMetrics format. The query's `view` chooses their detail and their names.
+/// Renders the metrics in the OpenMetrics format. The query's `view` chooses their detail and their
+/// names.
 pub(crate) async fn render_metrics(
     call: Call,
     Query(query): Query<MetricsQuery>,
@@ -66,7 +67,9 @@ pub(crate) struct ReadinessQuery {
     caught_up: bool,
 }
 
-/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning if it is slow. With `caught_up`, it also fails until the node's replicas have caught up after its start.
+/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning
+/// if it is slow. With `caught_up`, it also fails until the node's replicas have caught up after
+/// its start.
 pub(crate) async fn readiness_probe(
     call: Call,
     Query(query): Query<ReadinessQuery>,
@@ -93,7 +96,8 @@ pub(crate) async fn readiness_probe(
     }
 }
 
-/// Whether this node's replicas have been in sync at any probe since its start. It stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
+/// Whether this node's replicas have been in sync at any probe since its start. It stays true once
+/// it is, so that a replica that lags later does not take the node out of a load balancer.
 fn has_caught_up(call: &Call) -> bool {
     let flag = &call.app.has_caught_up;
     if !flag.load(Ordering::Relaxed)

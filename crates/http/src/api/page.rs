@@ -29,7 +29,9 @@ pub(crate) struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Builds the page of up to `requested_limit` items (100 by default) from `offset` on. Calls `to_row` only for those items. The page also says when the cluster's `stats` were collected, and which nodes are missing from them.
+    /// Builds the page of up to `requested_limit` items (100 by default) from `offset` on. Calls
+    /// `to_row` only for those items. The page also says when the cluster's `stats` were collected,
+    /// and which nodes are missing from them.
     pub fn build<I>(
         stats: &Survey,
         all_items: &[I],
@@ -69,7 +71,8 @@ pub(crate) fn name_matcher(text: &str) -> impl Fn(&str) -> bool {
 /// A field name, and how to compare two items by it.
 type SortField<T> = (&'static str, fn(&T, &T) -> Ordering);
 
-/// Sorts by the one of `fields` that `sort_by` names: `FIELD`, or `-FIELD` for backwards. The default is `name`. Equal items keep their order.
+/// Sorts by the one of `fields` that `sort_by` names: `FIELD`, or `-FIELD` for backwards. The
+/// default is `name`. Equal items keep their order.
 pub(crate) fn sort<T>(
     items: &mut [T],
     sort_by: Option<&str>,

@@ -1,8 +1,8 @@
 //! Appends records, and responds when all in-sync replicas have them.
 //!
-//! A request is checked as a whole before anything is sent. The records of a partition keep their order, and none
-//! is sent after one has failed. A change of leader stores nothing twice. With an `Idempotency-Key`, neither does
-//! a repetition of the request.
+//! A request is checked as a whole before anything is sent. The records of a partition keep their
+//! order, and none is sent after one has failed. A change of leader stores nothing twice. With an
+//! `Idempotency-Key`, neither does a repetition of the request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -104,7 +104,8 @@ pub(crate) struct Receipts {
     records: Vec<Receipt>,
 }
 
-/// Deserializes a list of records. Fails as soon as it exceeds `RECORDS_MAX`, before the rest takes memory.
+/// Deserializes a list of records. Fails as soon as it exceeds `RECORDS_MAX`, before the rest takes
+/// memory.
 fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<RecordInput>, D::Error> {
     struct Records;
     impl<'de> Visitor<'de> for Records {
@@ -114,7 +115,8 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Recor
             write!(f, "a list of at most {RECORDS_MAX} records")
         }
 
-        /// Collects the records of a JSON array. Beyond `RECORDS_MAX` it fails, and counts that as a rejected request.
+        /// Collects the records of a JSON array. Beyond `RECORDS_MAX` it fails, and counts that as
+        /// a rejected request.
         fn visit_seq<A: SeqAccess<'de>>(
             self,
             mut list: A,
@@ -137,7 +139,8 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Recor
 }
 
 impl Input for RecordInput {
-    /// Builds one record whose value is the request's body. The URL's parameters give its key, partition, timestamp and headers.
+    /// Builds one record whose value is the request's body. The URL's parameters give its key,
+    /// partition, timestamp and headers.
     fn read(head: &Parts, body: Bytes) -> Result<RecordInput> {
         let mut params = RecordParams::default();
         for (name, value) in parse_query::<Vec<(String, String)>>(head)? {
@@ -194,7 +197,8 @@ pub(crate) async fn produce_record(
         .map(Json)
 }
 
-/// Appends the records of a JSON body, after encoding them by their schemas if the request names any. Responds with 207 if only some were stored, and with the first error if none was.
+/// Appends the records of a JSON body, after encoding them by their schemas if the request names
+/// any. Responds with 207 if only some were stored, and with the first error if none was.
 pub(crate) async fn produce_records(
     call: Call,
     Json(request): Json<NewRecords>,
@@ -249,7 +253,8 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
     Ok(call.agent.get_or_create_topic(request).await?)
 }
 
-/// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or repeated.
+/// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or
+/// repeated.
 pub fn idempotency_key_header(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
     let Some(key) = keys.next().map(|value| value.as_bytes().trim_ascii()) else {
@@ -268,7 +273,8 @@ pub fn idempotency_key_header(call: &Call) -> Result<Option<&[u8]>> {
     Ok(Some(key))
 }
 
-/// The request's idempotency key, if it has one, bound to a checksum of its records and their partitions.
+/// The request's idempotency key, if it has one, bound to a checksum of its records and their
+/// partitions.
 fn idempotency_key(call: &Call, records: &[RecordInput]) -> Result<Option<IdempotencyKey>> {
     let Some(key) = idempotency_key_header(call)? else {
         return Ok(None);
@@ -282,7 +288,8 @@ fn idempotency_key(call: &Call, records: &[RecordInput]) -> Result<Option<Idempo
     Ok(Some(call.agent.idempotency_key(key, content_checksum)))
 }
 
-/// Encodes records as one uncompressed batch, or as no bytes if there are none. Records without a timestamp get `now`.
+/// Encodes records as one uncompressed batch, or as no bytes if there are none. Records without a
+/// timestamp get `now`.
 fn encode_batch<'a>(records: impl Iterator<Item = &'a RecordInput>, now: i64) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
     for record in records {
@@ -334,7 +341,8 @@ fn add_trace_context(call: &Call, records: &mut [RecordInput]) -> Result<()> {
     Ok(())
 }
 
-/// Appends records to the topic in the path, and returns the outcome of each in the order of the request. With an `Idempotency-Key`, a retry stores nothing twice.
+/// Appends records to the topic in the path, and returns the outcome of each in the order of the
+/// request. With an `Idempotency-Key`, a retry stores nothing twice.
 async fn append_records(
     call: &Call,
     mut records: Vec<RecordInput>,
@@ -349,7 +357,8 @@ async fn append_records(
         PartitionAssignment::resolve(&call.agent, &topic, &records, key, dedup_window_ms).await?;
     let outcomes = append_batches(call, (&topic, &config), &records, &assignment).await?;
 
-    // An earlier attempt with this key may have formed other batches under another size limit, which makes these fail. Then its batches are repeated.
+    // An earlier attempt with this key may have formed other batches under another size limit,
+    // which makes these fail. Then its batches are repeated.
     let is_rejected = |outcome: &Result<RecordMetadata>| {
         outcome
             .as_ref()
@@ -364,7 +373,8 @@ async fn append_records(
     Ok(outcomes)
 }
 
-/// Encodes the records into batches for the partitions of `assignment`, appends those, and returns the offset and timestamp or the error of each record, in the order of the request.
+/// Encodes the records into batches for the partitions of `assignment`, appends those, and returns
+/// the offset and timestamp or the error of each record, in the order of the request.
 async fn append_batches(
     call: &Call,
     (topic, config): (&TopicImage, &TopicConfig),

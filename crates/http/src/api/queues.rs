@@ -1,4 +1,5 @@
-//! The queues of a share group or a RocketMQ group: how many records of each partition are in which state.
+//! The queues of a share group or a RocketMQ group: how many records of each partition are in which
+//! state.
 
 use std::sync::Arc;
 
@@ -39,7 +40,9 @@ struct Queue {
     estimated: bool,
 }
 
-/// Counts the records of the share group in the path, for each partition by state: ready, held by a consumer, waiting for a retry, delayed, and dead-lettered. The last needs the permission to read the dead-letter topic.
+/// Counts the records of the share group in the path, for each partition by state: ready, held by a
+/// consumer, waiting for a retry, delayed, and dead-lettered. The last needs the permission to read
+/// the dead-letter topic.
 pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
     let (group, committed, _) = call.agent.describe_group(call.path_param("group")).await?;
     if group.kind != GroupKind::Share {

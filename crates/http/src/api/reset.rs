@@ -59,7 +59,8 @@ struct OffsetChange {
     lag_after: i64,
 }
 
-/// Works out new offsets for the group in the path, and commits them unless the request is a dry run. The group must have no members for that. Returns each offset and lag before and after.
+/// Works out new offsets for the group in the path, and commits them unless the request is a dry
+/// run. The group must have no members for that. Returns each offset and lag before and after.
 pub(crate) async fn reset_offsets(
     call: Call,
     Json(request): Json<Reset>,
@@ -84,7 +85,8 @@ pub(crate) async fn reset_offsets(
         );
     }
 
-    // The planned lag counts offsets. The leaders' count of messages replaces it where they respond.
+    // The planned lag counts offsets. The leaders' count of messages replaces it where they
+    // respond.
     let positions = changes
         .iter()
         .map(|change| (change.topic.to_string(), change.partition, change.after));
@@ -118,7 +120,8 @@ pub(crate) async fn reset_offsets(
 }
 
 impl Reset {
-    /// The partitions whose offsets to reset, by topic: those that the request names, or else all in which the group has committed. The caller must be allowed to read their topics.
+    /// The partitions whose offsets to reset, by topic: those that the request names, or else all
+    /// in which the group has committed. The caller must be allowed to read their topics.
     fn select_partitions<'a>(
         &'a self,
         call: &Call,
@@ -149,7 +152,8 @@ impl Reset {
         }
     }
 
-    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift skips partitions without a committed offset.
+    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift
+    /// skips partitions without a committed offset.
     async fn plan_changes(
         &self,
         call: &Call,

@@ -120,7 +120,8 @@ pub(crate) async fn download_record_value(call: Call, (): ()) -> Result<Response
     Ok(response)
 }
 
-/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and charges the fetch quota. A search by key or id uses the topic's key index, if it has one.
+/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and
+/// charges the fetch quota. A search by key or id uses the topic's key index, if it has one.
 async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse> {
     let budget_ms = params.budget_ms.unwrap_or(1000);
     if budget_ms > BUDGET_MS_MAX {
@@ -171,7 +172,8 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
     let permit = call.app.search_permits.acquire(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
-    // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
+    // A response counts against the memory for deliveries only once it exists. So no search begins
+    // while that memory is full.
     call.gateway()
         .budget()
         .deliveries()
@@ -228,7 +230,9 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
     })
 }
 
-/// The offset range to search in each partition, without the empty ones. It begins at the request's cursor, or else at `start_position`. A search from the end goes backwards, so there that offset is the end of the range.
+/// The offset range to search in each partition, without the empty ones. It begins at the request's
+/// cursor, or else at `start_position`. A search from the end goes backwards, so there that offset
+/// is the end of the range.
 async fn search_ranges(
     reader: &TopicReader,
     params: &SearchParams,

@@ -40,8 +40,8 @@ impl<O: Output> Output for WithCookie<O> {
     }
 }
 
-/// Builds the `Set-Cookie` value for a session token. An empty token removes the cookie. Without a path, it applies to the API below any
-/// prefix.
+/// Builds the `Set-Cookie` value for a session token. An empty token removes the cookie. Without a
+/// path, it applies to the API below any prefix.
 fn set_cookie_value(call: &Call, token: &str) -> String {
     // An `https` origin shows that the browser uses TLS, even if a proxy has terminated it.
     let is_tls = call.peer.is_tls
@@ -55,7 +55,8 @@ fn set_cookie_value(call: &Call, token: &str) -> String {
     )
 }
 
-/// Tells whether the broker requires authentication, and as which user the request is authenticated.
+/// Tells whether the broker requires authentication, and as which user the request is
+/// authenticated.
 pub(crate) async fn describe_session(call: Call, (): ()) -> Result<Json<Session>> {
     let authentication = Authentication::of(call.gateway().guard());
     origin::check_origin(
@@ -79,7 +80,8 @@ pub(crate) async fn describe_session(call: Call, (): ()) -> Result<Json<Session>
     }))
 }
 
-/// Checks a user's password, and starts a session with a cookie. A broker without authentication only removes any old cookie.
+/// Checks a user's password, and starts a session with a cookie. A broker without authentication
+/// only removes any old cookie.
 pub(crate) async fn log_in(
     call: Call,
     Json(credentials): Json<Credentials>,

@@ -77,7 +77,8 @@ fn settings_owner(call: &Call) -> Result<SettingsTarget<'_>> {
     )
 }
 
-/// Lists the settings of a topic, a group or a node, each with the value that applies if its override is removed.
+/// Lists the settings of a topic, a group or a node, each with the value that applies if its
+/// override is removed.
 async fn settings_of(call: &Call, owner: SettingsTarget<'_>) -> Result<Vec<Setting>> {
     let config = call.gateway().config();
     let no_overrides = BTreeMap::new();
@@ -117,7 +118,9 @@ async fn settings_of(call: &Call, owner: SettingsTarget<'_>) -> Result<Vec<Setti
         .collect())
 }
 
-/// Lists the settings of a node, each with the value that applies if its dynamic one is removed. That is the first fitting synonym, because DescribeConfigs lists them in the order of precedence.
+/// Lists the settings of a node, each with the value that applies if its dynamic one is removed.
+/// That is the first fitting synonym, because DescribeConfigs lists them in the order of
+/// precedence.
 async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
     let result = call.agent.node_settings(node).await?;
     let settings = result.configs.into_iter().map(|config| {
@@ -165,7 +168,8 @@ pub(crate) async fn list_settings(call: Call, (): ()) -> Result<Json<List<Settin
     }))
 }
 
-/// Changes the settings of the topic, group or node in the path, or only validates the changes in a dry run. Returns each value before and after, with any warning.
+/// Changes the settings of the topic, group or node in the path, or only validates the changes in a
+/// dry run. Returns each value before and after, with any warning.
 pub(crate) async fn change_settings(
     call: Call,
     Json(request): Json<NewSettings>,
@@ -231,7 +235,8 @@ pub(crate) async fn change_settings(
     }))
 }
 
-/// A warning for a change of the setting `name` that can lose records, or has no effect. `None` for a harmless one.
+/// A warning for a change of the setting `name` that can lose records, or has no effect. `None` for
+/// a harmless one.
 fn change_warning(name: &str, before: &str, after: &str) -> Option<&'static str> {
     // A negative limit means none.
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);

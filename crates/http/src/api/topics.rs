@@ -1,4 +1,5 @@
-//! Topics and their partitions. Names and leaders are current, and sizes and rates come from the statistics last collected from all nodes.
+//! Topics and their partitions. Names and leaders are current, and sizes and rates come from the
+//! statistics last collected from all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -147,7 +148,8 @@ pub(crate) async fn list_dead_letter_topics(
     topic_page(&call, &query, &is_dead_letter_topic).await
 }
 
-/// Builds one sorted page of the topics that pass `is_included`, match the query, and that the caller may describe.
+/// Builds one sorted page of the topics that pass `is_included`, match the query, and that the
+/// caller may describe.
 async fn topic_page(
     call: &Call,
     query: &TopicListQuery,
@@ -197,7 +199,8 @@ pub(crate) async fn describe_topic(call: Call, (): ()) -> Result<Json<Topic>> {
     )))
 }
 
-/// Lists one page of a topic's partitions, with their replicas from the metadata, and their offsets and sizes from the last collected statistics. The bucket is the tiered storage.
+/// Lists one page of a topic's partitions, with their replicas from the metadata, and their offsets
+/// and sizes from the last collected statistics. The bucket is the tiered storage.
 pub(crate) async fn list_partitions(
     call: Call,
     Query(paging): Query<Paging>,

@@ -41,7 +41,8 @@ struct TrimmedPartition {
     new_start: i64,
 }
 
-/// Deletes the records before an offset or a time (DeleteRecords), unless the request is a dry run. Returns each partition's old and new log start offset.
+/// Deletes the records before an offset or a time (DeleteRecords), unless the request is a dry run.
+/// Returns each partition's old and new log start offset.
 pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<Json<Trimmed>> {
     let topic = call.path_topic()?;
     reject_internal_topic(&topic.name)?;

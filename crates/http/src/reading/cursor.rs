@@ -23,8 +23,8 @@ pub(crate) enum StartPosition {
 }
 
 impl StartPosition {
-    /// Parses `start`, `end`, `newest`, an offset, a date or `@MILLISECONDS`. The default is the end. `name` is the parameter, for
-    /// errors.
+    /// Parses `start`, `end`, `newest`, an offset, a date or `@MILLISECONDS`. The default is the
+    /// end. `name` is the parameter, for errors.
     pub fn parse(name: &str, text: Option<&str>) -> Result<StartPosition> {
         let text = match text {
             None | Some("newest" | "end") => return Ok(StartPosition::Timestamp(LATEST_TIMESTAMP)),
@@ -112,7 +112,9 @@ pub(crate) enum TopicName {
     Reused,
 }
 
-/// Parses the id of a stream's event into the offsets and leader epochs at which the stream resumes. An id from a deleted topic of the same name gives no positions, so that the stream reads all partitions from their start.
+/// Parses the id of a stream's event into the offsets and leader epochs at which the stream
+/// resumes. An id from a deleted topic of the same name gives no positions, so that the stream
+/// reads all partitions from their start.
 pub(crate) fn resume_after(
     event_id: &str,
     topic: &TopicImage,
@@ -126,7 +128,8 @@ pub(crate) fn resume_after(
         .map(|mirror| TopicId(mirror.source_id));
     match id {
         Some(id) if id == topic.id => Ok((offsets, epochs)),
-        // The id is from the source cluster that this topic mirrors. A mirror has the offsets of its source up to its promotion, but its own leader epochs.
+        // The id is from the source cluster that this topic mirrors. A mirror has the offsets of
+        // its source up to its promotion, but its own leader epochs.
         Some(id) if Some(id) == source_id => {
             for (partition_index, offset) in &mut offsets {
                 let mirror = topic
@@ -145,7 +148,8 @@ pub(crate) fn resume_after(
     }
 }
 
-/// Parses the positions of a stream, such as `0:15@4,1:7`, into offsets and, where there is an `@`, leader epochs.
+/// Parses the positions of a stream, such as `0:15@4,1:7`, into offsets and, where there is an `@`,
+/// leader epochs.
 fn parse_positions_with_epochs(text: &str) -> Result<(Offsets, LeaderEpochs)> {
     let mut offsets = Offsets::new();
     let mut epochs = LeaderEpochs::new();
@@ -160,7 +164,8 @@ fn parse_positions_with_epochs(text: &str) -> Result<(Offsets, LeaderEpochs)> {
     Ok((offsets, epochs))
 }
 
-/// Formats the positions of a stream, such as `0:15@4,1:7`. Only a leader epoch above 0 is written. `None` if there is no partition.
+/// Formats the positions of a stream, such as `0:15@4,1:7`. Only a leader epoch above 0 is written.
+/// `None` if there is no partition.
 pub(crate) fn format_positions_with_epochs(
     offsets: &Offsets,
     epochs: &LeaderEpochs,

@@ -1,4 +1,5 @@
-//! Reads keys and values by their schemas, with the permissions of the caller. Bytes without a known schema stay as they are.
+//! Reads keys and values by their schemas, with the permissions of the caller. Bytes without a
+//! known schema stay as they are.
 
 use serde_json::value::RawValue;
 
@@ -34,7 +35,8 @@ pub type RecordParts<'a> = (
 
 /// Knows the schemas of one search or stream.
 pub trait Decoder: Send + Sync {
-    /// Decodes a record's key and value by their schemas. It may wait for the registry, so it has to run on a worker.
+    /// Decodes a record's key and value by their schemas. It may wait for the registry, so it has
+    /// to run on a worker.
     fn decode(&self, record: RecordParts<'_>) -> DecodedRecord;
 }
 

@@ -18,8 +18,8 @@ use crate::limits::BATCH_BYTES_MAX;
 use gateway::finding::{SearchPage, SearchQuery, SearchRange, SearchTerm};
 use gateway::{Agent, EARLIEST_TIMESTAMP, FetchedBatches, LATEST_TIMESTAMP, Offsets};
 
-/// The most headers that are read of a record. A header takes two bytes in a batch and a hundred here, so a compressed batch could fill
-/// the memory.
+/// The most headers that are read of a record. A header takes two bytes in a batch and a hundred
+/// here, so a compressed batch could fill the memory.
 pub(super) const HEADERS_MAX: usize = 100_000;
 
 /// A topic that is being read.
@@ -55,7 +55,8 @@ impl TopicReader {
         })
     }
 
-    /// Resolves `start` to an offset in each partition, with ListOffsets. An offset beyond the end becomes the end.
+    /// Resolves `start` to an offset in each partition, with ListOffsets. An offset beyond the end
+    /// becomes the end.
     pub async fn resolve_offsets(
         &self,
         partitions: &[i32],
@@ -88,7 +89,8 @@ impl TopicReader {
             .await?)
     }
 
-    /// Sends one fetch to `leader`, from the given offset in each partition. Each partition succeeds or fails by itself.
+    /// Sends one fetch to `leader`, from the given offset in each partition. Each partition
+    /// succeeds or fails by itself.
     pub async fn fetch(
         &self,
         leader: NodeId,
@@ -121,7 +123,8 @@ impl TopicReader {
         self.agent.has_key_index(&self.topic)
     }
 
-    /// Finds up to `count` records with a key or an id through the partition's key index, from the beginning of `offsets` or from their end. The gateway charges the fetch quota for them.
+    /// Finds up to `count` records with a key or an id through the partition's key index, from the
+    /// beginning of `offsets` or from their end. The gateway charges the fetch quota for them.
     pub async fn search_key_index(
         &self,
         term: &SearchTerm,
@@ -179,7 +182,9 @@ impl From<FetchedBatches> for FetchedChunk {
 }
 
 impl FetchedChunk {
-    /// Calls `visitor` for the records below `end_offset` in order, without those of aborted transactions, and moves `next_offset` past them. The visitor or the deadline may stop it after a record. Returns whether it stopped early.
+    /// Calls `visitor` for the records below `end_offset` in order, without those of aborted
+    /// transactions, and moves `next_offset` past them. The visitor or the deadline may stop it
+    /// after a record. Returns whether it stopped early.
     pub fn visit_records(
         &mut self,
         end_offset: i64,

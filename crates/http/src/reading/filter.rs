@@ -1,4 +1,5 @@
-//! Selects records. The language has no loops or functions, so the cost of a record is linear in its size.
+//! Selects records. The language has no loops or functions, so the cost of a record is linear in
+//! its size.
 
 mod parse;
 pub(crate) mod tree;
@@ -17,7 +18,8 @@ pub(crate) struct DecodingFilter {
 }
 
 impl DecodingFilter {
-    /// The record in its JSON form, if it matches. It may wait for the schema registry, so it has to run on a blocking thread.
+    /// The record in its JSON form, if it matches. It may wait for the schema registry, so it has
+    /// to run on a blocking thread.
     pub fn select(&self, view: &RecordView<'_>) -> Option<Record> {
         // A filter that does not depend on schemas can reject a record before it is decoded.
         if !self.filter.depends_on_schema() && !self.filter.matches(view, &DecodedRecord::default())
@@ -32,7 +34,8 @@ impl DecodingFilter {
 }
 
 impl Filter {
-    /// Builds the filter that requires all three parameters of a request: an exact key, a text anywhere, and an expression.
+    /// Builds the filter that requires all three parameters of a request: an exact key, a text
+    /// anywhere, and an expression.
     pub fn new(
         key: Option<String>,
         contains: Option<&str>,

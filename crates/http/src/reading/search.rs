@@ -1,10 +1,13 @@
-//! Searches the partitions of a topic within a budget, forwards or backwards, and merges them by time.
+//! Searches the partitions of a topic within a budget, forwards or backwards, and merges them by
+//! time.
 //!
-//! A log can only be read forwards. So a backward search reads windows that grow as they move back. With an index of
-//! keys, the leader passes over the records that lack the key or id, and the filter decides about the others.
+//! A log can only be read forwards. So a backward search reads windows that grow as they move back.
+//! With an index of keys, the leader passes over the records that lack the key or id, and the
+//! filter decides about the others.
 //!
-//! Invariants: every offset is either behind the cursor or still ahead of it, so the pages of a search have each
-//! match exactly once. Every request makes progress, however small its budget: it looks at one record at least.
+//! Invariants: every offset is either behind the cursor or still ahead of it, so the pages of a
+//! search have each match exactly once. Every request makes progress, however small its budget: it
+//! looks at one record at least.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -104,7 +107,9 @@ struct WindowResult {
 }
 
 impl Search {
-    /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached. It reads each partition in windows of offsets, and always continues with the one whose next timestamp comes first.
+    /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the
+    /// limit or the budget is reached. It reads each partition in windows of offsets, and always
+    /// continues with the one whose next timestamp comes first.
     pub async fn run(
         &self,
         app: &AppState,
@@ -119,14 +124,16 @@ impl Search {
         };
 
         let mut scans: Vec<_> = ranges.into_iter().map(scan).collect();
-        // The first window, that of the last partition, is read whatever the budget says. So it is as small as possible.
+        // The first window, that of the last partition, is read whatever the budget says. So it is
+        // as small as possible.
         if self.direction == Direction::Backward
             && let Some(first) = scans.last_mut()
         {
             first.window_size = 1;
         }
 
-        // A max-heap of priorities and indexes into `scans`. A partition without a known timestamp comes first.
+        // A max-heap of priorities and indexes into `scans`. A partition without a known timestamp
+        // comes first.
         let mut queue: BinaryHeap<_> = (0..scans.len()).map(|index| (i64::MAX, index)).collect();
         let mut records = Vec::new();
         let mut scanned = ScanStats::default();
@@ -143,7 +150,8 @@ impl Search {
                 stop_reason = self
                     .exhausted_budget(scanned.bytes, matches_memory)
                     .filter(|_| has_progressed);
-                // Once the budget is spent, partitions that have buffered matches still contribute them.
+                // Once the budget is spent, partitions that have buffered matches still contribute
+                // them.
                 if stop_reason.is_some() || scan.unread.is_empty() {
                     continue;
                 }
@@ -207,7 +215,8 @@ impl Search {
         self.deadline.has_passed().then_some(StopReason::Time)
     }
 
-    /// The offsets of a partition that the next page has to search, including those of matches that were not returned.
+    /// The offsets of a partition that the next page has to search, including those of matches that
+    /// were not returned.
     fn remaining_range(&self, scan: &PartitionScan) -> Range<i64> {
         match scan.matches.front() {
             None => scan.unread.clone(),
@@ -218,7 +227,9 @@ impl Search {
         }
     }
 
-    /// Gets the next candidates of one partition from its key index, filters them, and stores the matches in `scan`. Each call asks for more than the last. Returns the size of the matches in memory.
+    /// Gets the next candidates of one partition from its key index, filters them, and stores the
+    /// matches in `scan`. Each call asks for more than the last. Returns the size of the matches in
+    /// memory.
     async fn read_from_key_index(
         &self,
         app: &AppState,
@@ -266,7 +277,8 @@ impl Search {
                     value,
                     headers: &headers,
                 };
-                // The page has the order of the search and a limit of its own, so the window keeps all matches.
+                // The page has the order of the search and a limit of its own, so the window keeps
+                // all matches.
                 let _ = window.add(&view, &filter, usize::MAX, Direction::Forward);
             }
             Ok(window)
@@ -279,7 +291,10 @@ impl Search {
         Ok(window.memory_size)
     }
 
-    /// Reads and filters the next window of offsets in one partition, and stores up to about `matches_max` matches in `scan`. A log can only be read forwards, so a backward search takes the window at the end of the unread range. The next window is larger if this one was cheap, and else smaller. Returns the size of the matches in memory.
+    /// Reads and filters the next window of offsets in one partition, and stores up to about
+    /// `matches_max` matches in `scan`. A log can only be read forwards, so a backward search takes
+    /// the window at the end of the unread range. The next window is larger if this one was cheap,
+    /// and else smaller. Returns the size of the matches in memory.
     async fn read_window(
         &self,
         app: &AppState,
@@ -299,7 +314,8 @@ impl Search {
 
         let mut window = WindowResult::default();
         let mut next_offset = start;
-        // The first fetch asks for 1 KiB for each offset, and each further one for twice as much, up to 1 MiB.
+        // The first fetch asks for 1 KiB for each offset, and each further one for twice as much,
+        // up to 1 MiB.
         let mut fetch_bytes = i32::try_from(scan.window_size.min(1024) << 10).unwrap_or(i32::MAX);
         while next_offset < end && (is_backward || !window.is_full) {
             if (first_fetch == FirstFetch::IfBudgetAllows || next_offset > start)
@@ -354,7 +370,9 @@ impl Search {
 }
 
 impl WindowResult {
-    /// Counts a record, and keeps it if it matches. The result is full at `matches_max` matches, or if they take too much memory. A forward search then breaks. A backward search needs the newest matches, so it goes on and drops its oldest ones.
+    /// Counts a record, and keeps it if it matches. The result is full at `matches_max` matches, or
+    /// if they take too much memory. A forward search then breaks. A backward search needs the
+    /// newest matches, so it goes on and drops its oldest ones.
     fn add(
         &mut self,
         view: &RecordView<'_>,

@@ -1,7 +1,8 @@
 //! Follows the partitions of a topic, through changes of leaders and as partitions are added.
 //!
-//! Nothing is fetched until the client has taken what came before. So a slow client holds one fetch for each node,
-//! and no queue grows. Each leader has its own waiting fetch, so a quiet one delays no records.
+//! Nothing is fetched until the client has taken what came before. So a slow client holds one fetch
+//! for each node, and no queue grows. Each leader has its own waiting fetch, so a quiet one delays
+//! no records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -40,7 +41,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Proxies close connections that are silent for long.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// With more partitions, only the last record of a step has a cursor, because the cursors would outweigh the records.
+/// With more partitions, only the last record of a step has a cursor, because the cursors would
+/// outweigh the records.
 const CURSOR_PER_RECORD_PARTITIONS_MAX: usize = 64;
 
 pub(crate) enum StreamEvent {
@@ -85,7 +87,8 @@ pub(crate) struct TopicTail {
 }
 
 impl TopicTail {
-    /// A tail that continues at `positions`, which were taken in the leader epochs `epochs`. It fetches nothing until it is polled.
+    /// A tail that continues at `positions`, which were taken in the leader epochs `epochs`. It
+    /// fetches nothing until it is polled.
     pub fn new(request: TailRequest, positions: Offsets, epochs: LeaderEpochs) -> TopicTail {
         TopicTail {
             request,
@@ -100,9 +103,11 @@ impl TopicTail {
         }
     }
 
-    /// The event id from which a client can resume at the current positions. `None` if there is no partition.
+    /// The event id from which a client can resume at the current positions. `None` if there is no
+    /// partition.
     pub fn cursor(&self) -> Option<String> {
-        // Only partitions that may have been truncated get an epoch, so other ids keep the form that clients know.
+        // Only partitions that may have been truncated get an epoch, so other ids keep the form
+        // that clients know.
         let TailRequest { call, reader, .. } = &self.request;
         let may_be_truncated =
             |partition| call.agent.last_truncation_epoch(reader.topic.id, partition) > 0;
@@ -115,7 +120,9 @@ impl TopicTail {
         Some(cursor::with_topic_id(reader.topic.id, &text))
     }
 
-    /// Waits for the next events of the stream. Returns an `Idle` event if there are none for a while, because proxies close silent connections. Fails once the caller's authentication or permission has ended.
+    /// Waits for the next events of the stream. Returns an `Idle` event if there are none for a
+    /// while, because proxies close silent connections. Fails once the caller's authentication or
+    /// permission has ended.
     pub async fn next_events(&mut self) -> Result<Events> {
         let keepalive = Deadline::after(KEEPALIVE_INTERVAL);
         while !keepalive.has_passed() {
@@ -137,7 +144,8 @@ impl TopicTail {
         Ok(vec![(StreamEvent::Idle, self.cursor())])
     }
 
-    /// Fails if the stream's credentials are no longer valid, or its caller may no longer read the topic.
+    /// Fails if the stream's credentials are no longer valid, or its caller may no longer read the
+    /// topic.
     async fn check_access(&self) -> Result<()> {
         let call = &self.request.call;
         let requires_authentication = !call.gateway().guard().is_auth_disabled();
@@ -153,7 +161,9 @@ impl TopicTail {
         )
     }
 
-    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first response, whose batches it queues. Rewinds the positions that a log truncation or a recreated topic has made invalid.
+    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the
+    /// first response, whose batches it queues. Rewinds the positions that a log truncation or a
+    /// recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
         let TailRequest {
             reader,
@@ -163,7 +173,8 @@ impl TopicTail {
             ..
         } = &self.request;
         if let Some(pause) = self.quota_pause.take() {
-            // Cancel the fetches in flight, because their responses would hold memory during the quota's pause.
+            // Cancel the fetches in flight, because their responses would hold memory during the
+            // quota's pause.
             (self.fetches, self.leaders_in_flight) = Default::default();
             pause.await;
         }
@@ -186,7 +197,8 @@ impl TopicTail {
                 epoch,
                 offset: Offset(*position),
             };
-            // The position is checked against truncation. If the leader cannot tell now, the next call tries again.
+            // The position is checked against truncation. If the leader cannot tell now, the next
+            // call tries again.
             let Ok(valid) = call.agent.validate_position(&topic, unchecked).await else {
                 continue;
             };
@@ -266,7 +278,8 @@ impl TopicTail {
                 else {
                     continue;
                 };
-                // Without a truncation, the position is that of an earlier topic with this name. After one, the next call corrects it.
+                // Without a truncation, the position is that of an earlier topic with this name.
+                // After one, the next call corrects it.
                 if call.agent.last_truncation_epoch(topic.id, partition_index)
                     <= self.epochs.get(&partition_index).copied().unwrap_or(0)
                 {
@@ -286,8 +299,9 @@ impl TopicTail {
         Ok(())
     }
 
-    /// Turns the matching records of a fetched chunk into events, and advances the position. Requeues the chunk if records remain. If the
-    /// stream's rate is used up, waits for the next second and skips to the end instead.
+    /// Turns the matching records of a fetched chunk into events, and advances the position.
+    /// Requeues the chunk if records remain. If the stream's rate is used up, waits for the next
+    /// second and skips to the end instead.
     async fn chunk_to_events(&mut self, mut chunk: FetchedChunk) -> Result<Events> {
         let now = self.request.call.gateway().env().clock.monotonic();
         if now >= self.second_ends_at {
@@ -345,7 +359,8 @@ impl TopicTail {
         Ok(events)
     }
 
-    /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that passes over any offsets.
+    /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that
+    /// passes over any offsets.
     async fn skip_to_end(&mut self) -> Result<Events> {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
         let ends = self
@@ -367,7 +382,9 @@ impl TopicTail {
     }
 }
 
-/// Fetches from one leader for a stream, after `initial_delay`, and reserves memory for the batches. If the node has no memory for them, drops them, waits for memory and fetches again. Returns the leader and the requested offsets with the results.
+/// Fetches from one leader for a stream, after `initial_delay`, and reserves memory for the
+/// batches. If the node has no memory for them, drops them, waits for memory and fetches again.
+/// Returns the leader and the requested offsets with the results.
 async fn fetch_from_leader(
     reader: TopicReader,
     leader: NodeId,

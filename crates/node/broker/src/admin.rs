@@ -1,7 +1,8 @@
 //! Administrative operations, each carried out in one way: authorize, plan, charge, apply, audit.
 //!
-//! The protocols and the HTTP API only translate their requests into these operations. Each operation
-//! supports a dry run, and writes an entry to the audit log with the old and new values that it knows.
+//! The protocols and the HTTP API only translate their requests into these operations. Each
+//! operation supports a dry run, and writes an entry to the audit log with the old and new values
+//! that it knows.
 
 mod cluster;
 mod execute;

@@ -1,4 +1,5 @@
-//! Passes the requests of the command line to this node's gateway. The broker does not look into them.
+//! Passes the requests of the command line to this node's gateway. The broker does not look into
+//! them.
 
 use std::fmt;
 use std::pin::Pin;
@@ -6,7 +7,8 @@ use std::sync::OnceLock;
 
 use security::Caller;
 
-/// An administrative request for the gateway begins with these bytes. Anybody may send one: the gateway checks the caller's permissions.
+/// An administrative request for the gateway begins with these bytes. Anybody may send one: the
+/// gateway checks the caller's permissions.
 pub const ADMIN_REQUEST_PREFIX: &[u8] = b"\xff\xfforder1";
 
 /// The future response to an administrative request. `None` once the gateway has stopped.

@@ -1,6 +1,8 @@
-//! The placement of replicas as operators see and control it: what each node has, which moves run, and which are planned.
+//! The placement of replicas as operators see and control it: what each node has, which moves run,
+//! and which are planned.
 //!
-//! Any node can respond. It requests the disks and sizes of the others, and plans as the [`crate::balancer`] does.
+//! Any node can respond. It requests the disks and sizes of the others, and plans as the
+//! [`crate::balancer`] does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -134,7 +136,8 @@ pub(crate) struct PlanSnapshot {
 }
 
 impl Cluster {
-    /// Requests the disk usage of all live nodes, and the sizes of their replicas if `detail` includes them. Omits nodes that do not respond.
+    /// Requests the disk usage of all live nodes, and the sizes of their replicas if `detail`
+    /// includes them. Omits nodes that do not respond.
     pub(crate) async fn fetch_node_usage(
         &self,
         detail: UsageDetail,
@@ -164,7 +167,8 @@ impl Cluster {
         calls.join_all().await.into_iter().flatten().collect()
     }
 
-    /// The nodes that have been down for so long that the balancer rebuilds their replicas elsewhere. Empty while the balancer is off.
+    /// The nodes that have been down for so long that the balancer rebuilds their replicas
+    /// elsewhere. Empty while the balancer is off.
     pub(crate) fn dead_nodes(&self) -> BTreeSet<NodeId> {
         let config = self.node.config().balance;
         let now = self.node.env.clock.monotonic();
@@ -182,9 +186,11 @@ impl Cluster {
             .collect()
     }
 
-    /// Plans up to `moves_max` moves of replicas off dead, leaving or full nodes, after fetching the disk usage of all nodes.
+    /// Plans up to `moves_max` moves of replicas off dead, leaving or full nodes, after fetching
+    /// the disk usage of all nodes.
     ///
-    /// With `rebalance`, the plan also evens out the nodes' loads to that tolerance. Returns `None` if the process is ending.
+    /// With `rebalance`, the plan also evens out the nodes' loads to that tolerance. Returns `None`
+    /// if the process is ending.
     pub(crate) async fn make_plan(
         &self,
         rebalance: Option<Tolerance>,
@@ -202,8 +208,8 @@ impl Cluster {
         dead_nodes.retain(|node| !image.is_alive(*node));
 
         let compute_plan = move || {
-            // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
-            // `is_activated` records that one of the two has happened.
+            // An upgraded cluster keeps its placement until a node has joined or an operator has
+            // requested balancing. `is_activated` records that one of the two has happened.
             let relieves_full_disks = config.is_enabled && image.balancer_state().is_activated;
             let plan = plan(
                 &image,
@@ -223,7 +229,8 @@ impl Cluster {
 
     /// Describes the placement of replicas, with the running and planned moves.
     ///
-    /// With `previews_rebalance`, the planned moves include those of a rebalance, even if none is under way.
+    /// With `previews_rebalance`, the planned moves include those of a rebalance, even if none is
+    /// under way.
     #[env::boxed]
     pub async fn balance_overview(&self, previews_rebalance: bool) -> BalanceOverview {
         let rebalance = (previews_rebalance
@@ -247,7 +254,9 @@ impl Cluster {
 }
 
 impl PlanSnapshot {
-    /// Turns the plan into an overview for operators: the running and planned moves of replicas, and each node's load before and after them. `rebalance` is set if the plan includes moves that even out the nodes.
+    /// Turns the plan into an overview for operators: the running and planned moves of replicas,
+    /// and each node's load before and after them. `rebalance` is set if the plan includes moves
+    /// that even out the nodes.
     fn to_overview(&self, rebalance: Option<Tolerance>) -> BalanceOverview {
         let PlanSnapshot { image, plan, .. } = self;
         let sizes = self.reassigned_replica_sizes();
@@ -304,7 +313,8 @@ impl PlanSnapshot {
                 .filter(|node_load| from.contains(&node_load.node) != to.contains(&node_load.node))
             {
                 if to.contains(&node_load.node) {
-                    // Only planned moves have a reason. The new replica of a running move is already counted.
+                    // Only planned moves have a reason. The new replica of a running move is
+                    // already counted.
                     if reason.is_some() {
                         node_load.replicas_after += 1;
                     }
@@ -337,10 +347,12 @@ impl PlanSnapshot {
         }
     }
 
-    /// Explains to an operator why moves of replicas cannot begin or finish. `None` if nothing blocks them. `rebalance` is set if the plan is meant to even out the nodes.
+    /// Explains to an operator why moves of replicas cannot begin or finish. `None` if nothing
+    /// blocks them. `rebalance` is set if the plan is meant to even out the nodes.
     fn explain_obstacle(&self, rebalance: Option<Tolerance>) -> Option<String> {
         let PlanSnapshot { image, plan, .. } = self;
-        // A running move waits for a target node that is down: for one that still has to copy, or for any once all have copied.
+        // A running move waits for a target node that is down: for one that still has to copy, or
+        // for any once all have copied.
         let awaited_node = plan.running.iter().find_map(|running_move| {
             let topic = image.topic_by_id(running_move.topic)?;
             let target = &topic.reassignments.get(&running_move.partition)?.target;
@@ -385,7 +397,8 @@ impl PlanSnapshot {
         })
     }
 
-    /// The size of each replica of the partitions that are being reassigned, by topic, partition and node.
+    /// The size of each replica of the partitions that are being reassigned, by topic, partition
+    /// and node.
     fn reassigned_replica_sizes(&self) -> BTreeMap<(TopicId, i32, NodeId), u64> {
         let mut replica_sizes = BTreeMap::new();
         for (node, usage) in &self.usage {
@@ -407,7 +420,8 @@ impl PlanSnapshot {
         replica_sizes
     }
 
-    /// The current load of each node: its replicas, leaders, bytes and fullest disk. `replicas_after` does not include any moves yet.
+    /// The current load of each node: its replicas, leaders, bytes and fullest disk.
+    /// `replicas_after` does not include any moves yet.
     fn node_loads(&self) -> BTreeMap<NodeId, NodeBalance> {
         let initial_load = |broker: &metadata::BrokerImage| {
             let usage = self.usage.get(&broker.id);

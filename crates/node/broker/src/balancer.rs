@@ -1,7 +1,8 @@
-//! Carries out the plans of [`metadata::balance`] on the node that leads the quorum, a few moves at a time.
+//! Carries out the plans of [`metadata::balance`] on the node that leads the quorum, a few moves at
+//! a time.
 //!
-//! All state that must outlive a change of the controller is in the metadata. The exception is how long nodes have been down, which
-//! every node tracks by itself.
+//! All state that must outlive a change of the controller is in the metadata. The exception is how
+//! long nodes have been down, which every node tracks by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +18,20 @@ use crate::cluster::Cluster;
 use crate::integrity_checks::IntegrityChecks;
 use crate::waiting::to_controller_defaults;
 
-/// The shortest pause between two planning passes. In a large cluster, the pause is a multiple of what the last pass took.
+/// The shortest pause between two planning passes. In a large cluster, the pause is a multiple of
+/// what the last pass took.
 const PLANNING_PAUSE_MIN: Duration = Duration::from_millis(200);
 const PLANNING_PAUSE_FACTOR: u32 = 4;
 
 /// How often disks and dead nodes are looked at while the metadata does not change.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// After a planning pass that found nothing to do, the next one waits this long or for a change of the metadata.
+/// After a planning pass that found nothing to do, the next one waits this long or for a change of
+/// the metadata.
 const IDLE_REPLAN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the nodes' loads are compared, and how long they may be uneven before a rebalance begins.
+/// How often the nodes' loads are compared, and how long they may be uneven before a rebalance
+/// begins.
 const LOAD_COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
 const IMBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(300);
 
@@ -51,14 +55,16 @@ struct Balancer {
     /// The number of dead nodes at that time.
     dead_count: usize,
     uneven_since: Option<Duration>,
-    /// Whether a rebalance should begin: a node is back whose replicas were rebuilt elsewhere, or the loads have long been uneven.
+    /// Whether a rebalance should begin: a node is back whose replicas were rebuilt elsewhere, or
+    /// the loads have long been uneven.
     is_rebalance_due: bool,
     integrity_checks: IntegrityChecks,
 }
 
 /// Runs the balancer, which moves replicas between nodes, until the task is aborted.
 ///
-/// Every node tracks which others are down. Only the controller of a cluster of several nodes plans moves. Any other node sleeps until the metadata changes.
+/// Every node tracks which others are down. Only the controller of a cluster of several nodes plans
+/// moves. Any other node sleeps until the metadata changes.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let node = cluster.node.clone();
     let mut metadata_version = cluster.node.applied_version.subscribe();
@@ -81,13 +87,15 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             if !node.is_cut_off_from_quorum() {
                 Box::pin(balancer.run_pass(&image)).await;
             }
-            // Pause in proportion to the pass, so that planning takes only a small part of a large cluster's CPU time.
+            // Pause in proportion to the pass, so that planning takes only a small part of a large
+            // cluster's CPU time.
             let duration = node.env.clock.monotonic().saturating_sub(start_time);
             env::clock::sleep(
                 (duration * PLANNING_PAUSE_FACTOR).clamp(PLANNING_PAUSE_MIN, IDLE_REPLAN_INTERVAL),
             )
             .await;
-            // The end of a check for damaged records changes no metadata, so do not wait for a change while one runs.
+            // The end of a check for damaged records changes no metadata, so do not wait for a
+            // change while one runs.
             if !balancer.integrity_checks.is_busy() {
                 env::clock::timeout(IDLE_CHECK_INTERVAL, metadata_version.changed()).await;
             }
@@ -101,7 +109,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Whether the metadata alone shows that replicas may have to move: a rebalance or a reassignment is under way, a node is leaving or has a bad disk, or a topic's replication factor has changed.
+/// Whether the metadata alone shows that replicas may have to move: a rebalance or a reassignment
+/// is under way, a node is leaving or has a bad disk, or a topic's replication factor has changed.
 fn may_need_moves(image: &Image) -> bool {
     let has_new_replication_factor = |topic: &Arc<metadata::TopicImage>| match topic.placement_mode
     {
@@ -133,7 +142,8 @@ impl Balancer {
         self.cluster.node.env.clock.monotonic()
     }
 
-    /// Tracks since when each node has been down. Schedules a rebalance if a node that counted as dead is back.
+    /// Tracks since when each node has been down. Schedules a rebalance if a node that counted as
+    /// dead is back.
     fn track_down_nodes(&mut self, image: &Image) {
         self.is_rebalance_due |= self
             .cluster
@@ -165,9 +175,12 @@ impl Balancer {
         is_accepted
     }
 
-    /// Whether the balancer should plan moves of replicas now. Planning is costly, because it requests the replica sizes from all nodes.
+    /// Whether the balancer should plan moves of replicas now. Planning is costly, because it
+    /// requests the replica sizes from all nodes.
     ///
-    /// A plan is due at once when a check of a replica for damage has finished, a node has died, or it is time to compare the nodes' loads. Otherwise it needs a reason to move replicas, such as a dead or leaving node or a full disk.
+    /// A plan is due at once when a check of a replica for damage has finished, a node has died, or
+    /// it is time to compare the nodes' loads. Otherwise it needs a reason to move replicas, such
+    /// as a dead or leaving node or a full disk.
     async fn is_plan_due(&mut self, image: &Image, auto_rebalance: AutoRebalance) -> bool {
         let may_rebalance = auto_rebalance == AutoRebalance::Allowed;
         let plan_age = self.now().saturating_sub(self.planned_at);
@@ -205,11 +218,15 @@ impl Balancer {
                     .any(has_full_disk))
     }
 
-    /// One pass of the balancer on the controller: begins or ends a rebalance, makes a plan if one is due, starts its next moves of replicas, and removes the nodes that have finished leaving. Moves that only even out the load wait for a rebalance, which begins once the load has been uneven for a while.
+    /// One pass of the balancer on the controller: begins or ends a rebalance, makes a plan if one
+    /// is due, starts its next moves of replicas, and removes the nodes that have finished leaving.
+    /// Moves that only even out the load wait for a rebalance, which begins once the load has been
+    /// uneven for a while.
     async fn run_pass(&mut self, image: &Image) {
         let state = image.balancer_state();
         let is_enabled = self.cluster.node.config().balance.is_enabled;
-        // An automatic rebalance ends when the balancer is switched off. One that an operator has requested goes on.
+        // An automatic rebalance ends when the balancer is switched off. One that an operator has
+        // requested goes on.
         if state.rebalance == Some(RebalanceTrigger::Automatic) && !is_enabled {
             self.submit_decision(PlacementCommand::EndRebalance).await;
             return;
@@ -224,7 +241,8 @@ impl Balancer {
             self.is_rebalance_due = false;
         }
 
-        // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
+        // An upgraded cluster keeps its placement until a node has joined or an operator has
+        // requested balancing.
         let may_rebalance = is_enabled && state.is_activated;
         let auto_rebalance = if may_rebalance {
             AutoRebalance::Allowed
@@ -285,7 +303,8 @@ impl Balancer {
             && !plan.waits_for_replicas;
         plan.moves
             .retain(|planned_move| !state.is_paused || planned_move.reason == MoveReason::Cancel);
-        // A move that only drops a replica waits until a remaining one has been read without damage.
+        // A move that only drops a replica waits until a remaining one has been read without
+        // damage.
         plan.moves.retain(|planned_move| {
             planned_move.reason == MoveReason::Cancel
                 || planned_move.adding_replicas().next().is_some()
@@ -311,7 +330,8 @@ impl Balancer {
 
     /// Unregisters the nodes that an operator is removing, once they are no longer needed.
     ///
-    /// A live node may have the last intact copy of a partition. So it stays until, for each of its partitions, a replica on a remaining node has been read without damage.
+    /// A live node may have the last intact copy of a partition. So it stays until, for each of its
+    /// partitions, a replica on a remaining node has been read without damage.
     async fn remove_departed_nodes(&mut self, image: &Image) {
         let node = self.cluster.node.clone();
         let controller_defaults = to_controller_defaults(&node.config_at_start, node.id);

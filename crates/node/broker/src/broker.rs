@@ -3,7 +3,8 @@
 //! On start, the broker locks the directory with the metadata, replays the metadata log, opens the
 //! log directories with their journals, and registers itself. From then on it follows the metadata.
 //! It serves nothing before that. Logs are opened when they are needed. Those that a killed process
-//! left in use are recovered in the background, while the first requests are served. Stopping is the reverse.
+//! left in use are recovered in the background, while the first requests are served. Stopping is
+//! the reverse.
 
 use std::sync::Arc;
 
@@ -76,19 +77,22 @@ pub(crate) struct OpenedNode {
 }
 
 impl Broker {
-    /// Completes the start of a node whose metadata is open. Measures the latency of its disks meanwhile, so that a hung one is noticed.
+    /// Completes the start of a node whose metadata is open. Measures the latency of its disks
+    /// meanwhile, so that a hung one is noticed.
     pub(crate) async fn complete_start(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
         let mut probes =
             crate::disk_probes::spawn_while_starting(&opened.env, &opened.quorum, &opened.config);
         let result = Broker::register_and_open(opened).await;
-        // After a failure, wait until the probes have stopped. After a success, dropping them is enough.
+        // After a failure, wait until the probes have stopped. After a success, dropping them is
+        // enough.
         if result.is_err() {
             probes.shutdown().await;
         }
         result
     }
 
-    /// Waits for the metadata quorum, registers the node, opens its partitions, starts the background work, and requests to be unfenced.
+    /// Waits for the metadata quorum, registers the node, opens its partitions, starts the
+    /// background work, and requests to be unfenced.
     async fn register_and_open(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
         let OpenedNode {
             env,
@@ -104,7 +108,8 @@ impl Broker {
         let started_at = env.clock.monotonic();
 
         quorum.ready().await?;
-        // Taken before this node reports its own crash, which changes the replicas that count as having all committed records.
+        // Taken before this node reports its own crash, which changes the replicas that count as
+        // having all committed records.
         let mut start_snapshot =
             StartSnapshot::new(started_at, env.clock.monotonic(), &quorum.image());
 
@@ -188,7 +193,8 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Builds the parts of a broker and connects them, lowest layer first. Starts no background work. `start_snapshot` says which replicas had all committed records when the node started.
+    /// Builds the parts of a broker and connects them, lowest layer first. Starts no background
+    /// work. `start_snapshot` says which replicas had all committed records when the node started.
     fn assemble(
         node: Arc<Node>,
         guard: Arc<SecurityGuard>,
@@ -252,7 +258,8 @@ impl Broker {
         }
     }
 
-    /// Starts the broker's background tasks and threads. `changes` is the stream of metadata changes to apply.
+    /// Starts the broker's background tasks and threads. `changes` is the stream of metadata
+    /// changes to apply.
     fn spawn_background_work(self: &Arc<Broker>, changes: Watch) {
         let mut tasks = self.tasks.lock();
         let MetadataApplier {
@@ -312,7 +319,8 @@ impl Broker {
         self.indexer.start(replicas);
     }
 
-    /// Applies each metadata change to this node's ACLs, partitions and settings, until the quorum stops. Stops the process if that panics.
+    /// Applies each metadata change to this node's ACLs, partitions and settings, until the quorum
+    /// stops. Stops the process if that panics.
     async fn follow_metadata(self: Arc<Broker>, mut changes: Watch) {
         while let Some(Change { image, delta, .. }) = changes.next().await {
             // The start has applied this version already.
@@ -344,7 +352,8 @@ impl Broker {
         }
     }
 
-    /// Stops the node: ends its background work, syncs and closes all logs, and marks the log directories as cleanly closed.
+    /// Stops the node: ends its background work, syncs and closes all logs, and marks the log
+    /// directories as cleanly closed.
     ///
     /// The protocol listeners must be stopped first.
     pub fn stop(self: Arc<Broker>) -> BoxFuture<'static, ()> {

@@ -1,4 +1,5 @@
-//! The cluster as a whole, as one node acts on it. Its health, placement and recovery each have a file.
+//! The cluster as a whole, as one node acts on it. Its health, placement and recovery each have a
+//! file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ impl Cluster {
         self.start_snapshot.report(self.node.env.clock.monotonic())
     }
 
-    /// Submits an operation that elects leaders, and returns the controller's result for each partition.
+    /// Submits an operation that elects leaders, and returns the controller's result for each
+    /// partition.
     pub(crate) async fn submit_election(
         &self,
         operation: Operation,

@@ -1,7 +1,9 @@
-//! Records which replicas were complete when a node started. A replica is complete if it is known to have all committed records.
+//! Records which replicas were complete when a node started. A replica is complete if it is known
+//! to have all committed records.
 //!
-//! After all nodes have crashed, they report their crashes one by one, and the first to report no longer count as complete. Still, such
-//! a replica has everything that was committed before the others started. So it can show that one of their disks was rolled back.
+//! After all nodes have crashed, they report their crashes one by one, and the first to report no
+//! longer count as complete. Still, such a replica has everything that was committed before the
+//! others started. So it can show that one of their disks was rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +18,8 @@ link::request!(ReportStart, "node.start", Read, Background => StartReport);
 
 pub(crate) type PartitionKey = (TopicId, i32);
 
-/// No node crashes, gets an old disk and starts again within this time. It covers the delays of the reports.
+/// No node crashes, gets an old disk and starts again within this time. It covers the delays of the
+/// reports.
 const ROLLBACK_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// What a starting node saw in the up-to-date metadata, before it reported its own crash.
@@ -43,7 +46,10 @@ pub(crate) struct StartReport {
 impl StartSnapshot {
     /// Takes a snapshot of the metadata that a starting node has read at `seen_at`.
     ///
-    /// It records each broker's epoch, and the replicas that may lack committed records: those in neither the ISR nor the ELR (eligible leader replicas). After a crash, the controller uses it to find replicas whose logs it can trust. The caller sets `is_intact` once the disks are checked.
+    /// It records each broker's epoch, and the replicas that may lack committed records: those in
+    /// neither the ISR nor the ELR (eligible leader replicas). After a crash, the controller uses
+    /// it to find replicas whose logs it can trust. The caller sets `is_intact` once the disks are
+    /// checked.
     pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> StartSnapshot {
         let mut incomplete = BTreeSet::new();
         for topic in image.topics() {
@@ -78,9 +84,11 @@ impl StartSnapshot {
     }
 }
 
-/// Whether the replica of `partition` on `witness` can show that the disk of `candidate` was not rolled back to an older state during a crash.
+/// Whether the replica of `partition` on `witness` can show that the disk of `candidate` was not
+/// rolled back to an older state during a crash.
 ///
-/// It can if two things hold. It had all committed records at some time since the process of `candidate` started. And its own disk has been intact since then.
+/// It can if two things hold. It had all committed records at some time since the process of
+/// `candidate` started. And its own disk has been intact since then.
 ///
 /// `reports` has what each node saw in the metadata at its own start.
 pub(crate) fn was_complete_since_start(
@@ -96,14 +104,17 @@ pub(crate) fn was_complete_since_start(
         .now
         .saturating_sub(candidate_report.start.started_at);
 
-    // The check of the disks covers only the last restart. So what counts is only the process before that restart, which has this broker epoch.
+    // The check of the disks covers only the last restart. So what counts is only the process
+    // before that restart, which has this broker epoch.
     let Some(witness_report) = reports.get(&witness) else {
         return false;
     };
     let intact_since_epoch = witness_report.start.broker_epochs.get(&witness);
 
     witness_report.start.is_intact
-        // Some node must have seen the replica with all committed records. That must have been after `candidate` started, with a margin for delayed reports, and in that broker epoch or a later one.
+        // Some node must have seen the replica with all committed records. That must have been
+        // after `candidate` started, with a margin for delayed reports, and in that broker epoch or
+        // a later one.
         && reports.values().any(|StartReport { start, now }| {
             now.saturating_sub(start.seen_at) <= candidate_uptime + ROLLBACK_TIME_MIN
                 && start.broker_epochs.get(&witness) >= intact_since_epoch
@@ -115,7 +126,8 @@ pub(crate) fn was_complete_since_start(
 mod tests {
     use super::*;
 
-    /// Node 1 has run for 10 seconds, and node 2 for `uptime`. Each has seen node 2 complete, or not.
+    /// Node 1 has run for 10 seconds, and node 2 for `uptime`. Each has seen node 2 complete, or
+    /// not.
     fn counts_node_2(uptime: u64, is_complete_for: [bool; 2], is_intact: bool) -> bool {
         let key = (TopicId::default(), 0);
         let report = |uptime, is_complete: bool| {

@@ -1,7 +1,7 @@
 //! Changes settings at run time. The registry checks them, and the metadata stores them.
 //!
-//! All changes of a resource are applied, or none. Additions to a list are checked against its current
-//! value here; the controller applies them to the newest one.
+//! All changes of a resource are applied, or none. Additions to a list are checked against its
+//! current value here; the controller applies them to the newest one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,9 +113,11 @@ impl Settings {
             },
         );
     }
-    /// Changes the settings of several resources independently: validates each request, and submits the valid ones to the controller. Returns a result for each request, in order.
+    /// Changes the settings of several resources independently: validates each request, and submits
+    /// the valid ones to the controller. Returns a result for each request, in order.
     ///
-    /// They are submitted as one operation, so that none takes effect after the request's time is over.
+    /// They are submitted as one operation, so that none takes effect after the request's time is
+    /// over.
     #[env::boxed]
     pub async fn alter(
         &self,
@@ -156,7 +158,8 @@ impl Settings {
         results
     }
 
-    /// Validates a change of settings, and returns it in its normal form. The settings of another broker are validated by that broker.
+    /// Validates a change of settings, and returns it in its normal form. The settings of another
+    /// broker are validated by that broker.
     async fn validate_on_owning_node(
         &self,
         request: &AlterConfigRequest,
@@ -177,7 +180,9 @@ impl Settings {
         }
     }
 
-    /// Validates a change of a topic's, group's or broker's settings: each value, and then all overrides together as they would be afterwards. Returns the change with every value in its normal form. Logs new topic settings that have no effect here.
+    /// Validates a change of a topic's, group's or broker's settings: each value, and then all
+    /// overrides together as they would be afterwards. Returns the change with every value in its
+    /// normal form. Logs new topic settings that have no effect here.
     fn validate_change(
         &self,
         request: &AlterConfigRequest,
@@ -198,7 +203,8 @@ impl Settings {
             .unwrap_or_default();
         let change = match &request.change {
             RequestedChange::Replace(overrides) => {
-                // A client cannot read some settings and so cannot write them back. Leaving one of those out does not reset it.
+                // A client cannot read some settings and so cannot write them back. Leaving one of
+                // those out does not reset it.
                 let preserved_keys = keys_not_written_back(scope_of(&request.resource));
                 let mut validated_values = BTreeMap::new();
                 for (key, value) in overrides
@@ -268,7 +274,8 @@ impl Settings {
         Ok(change)
     }
 
-    /// Validates the combination of a resource's overrides as they would be after a change, together with the defaults that they build on. Returns the first error.
+    /// Validates the combination of a resource's overrides as they would be after a change,
+    /// together with the defaults that they build on. Returns the first error.
     fn validate_combination(
         &self,
         resource: &ConfigResource,
@@ -291,7 +298,8 @@ impl Settings {
                     new_overrides,
                 )?;
 
-                // A dead-letter topic that is stored already must not block changes of other settings.
+                // A dead-letter topic that is stored already must not block changes of other
+                // settings.
                 let key = "errors.deadletterqueue.topic.name";
                 return match new_overrides.get(key) {
                     Some(topic) if !topic.is_empty() && old_overrides.get(key) != Some(topic) => {
@@ -324,7 +332,8 @@ impl Settings {
         }
     }
 
-    /// The current value of the list setting `key`: its value in `overrides`, or else the resource's default. Fails if the setting is no list.
+    /// The current value of the list setting `key`: its value in `overrides`, or else the
+    /// resource's default. Fails if the setting is no list.
     pub(crate) fn current_list(
         &self,
         resource: &ConfigResource,
@@ -360,7 +369,8 @@ impl Settings {
         Ok(default.and_then(|config| config.value).unwrap_or_default())
     }
 
-    /// Describes every setting of a topic, as for `DescribeConfigs`. The default of `min.insync.replicas` follows from the topic's replication factor.
+    /// Describes every setting of a topic, as for `DescribeConfigs`. The default of
+    /// `min.insync.replicas` follows from the topic's replication factor.
     #[must_use]
     pub fn describe_topic_config(&self, topic: &str) -> Vec<DescribedConfig> {
         let image = self.node.image();
@@ -397,7 +407,9 @@ impl Settings {
             .describe_group(&overrides.unwrap_or_default())
     }
 
-    /// Describes every setting of this broker, as for `DescribeConfigs`. The default replication factor follows from the number of live brokers. Adds the release and the expiry of the first certificate as further entries.
+    /// Describes every setting of this broker, as for `DescribeConfigs`. The default replication
+    /// factor follows from the number of live brokers. Adds the release and the expiry of the first
+    /// certificate as further entries.
     #[must_use]
     pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
         let mut configs = self.node.config().describe_broker();
@@ -442,13 +454,14 @@ pub(crate) fn scope_of(resource: &ConfigResource) -> Scope {
     }
 }
 
-/// Whether a setting is stored rather than ignored. Topics that are mirrored from another release of Kafka bring settings along that
-/// the release Walser follows does not have.
+/// Whether a setting is stored rather than ignored. Topics that are mirrored from another release
+/// of Kafka bring settings along that the release Walser follows does not have.
 fn should_store(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
     !matches!(resource, ConfigResource::Topic(_)) || !is_from_other_kafka_release(key, value)
 }
 
-/// Applies one incremental edit to `overrides`, the settings that differ from the defaults. `validate` checks the new value, and returns its normal form.
+/// Applies one incremental edit to `overrides`, the settings that differ from the defaults.
+/// `validate` checks the new value, and returns its normal form.
 ///
 /// For an edit of a list, the caller has put the list's current value into the edit's `default`.
 fn apply_edit(

@@ -1,7 +1,8 @@
-//! Times a small write, sync and read on each disk of a cluster's node. That also shows a bad disk that has no load, and
-//! the recovery of one. A node that is alone makes no probes.
+//! Times a small write, sync and read on each disk of a cluster's node. That also shows a bad disk
+//! that has no load, and the recovery of one. A node that is alone makes no probes.
 //!
-//! The file's content means nothing. A failed probe counts like any other, because the log reports full and failed disks.
+//! The file's content means nothing. A failed probe counts like any other, because the log reports
+//! full and failed disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -22,7 +23,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// How often a node checks whether its hung disk has cut it off.
 const HUNG_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a task that measures the latency of each log directory and of the metadata directory, and the task that disconnects clients when a disk hangs.
+/// Starts a task that measures the latency of each log directory and of the metadata directory, and
+/// the task that disconnects clients when a disk hangs.
 pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
     let node = &replicas.node;
     let mut disks = BTreeMap::from_iter(
@@ -60,7 +62,8 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
 
 /// Measures the latency of a starting node's disks until the returned tasks are dropped.
 ///
-/// A hung disk matters already: the node may lead the metadata quorum, and the metadata still lists it as a leader from before its restart.
+/// A hung disk matters already: the node may lead the metadata quorum, and the metadata still lists
+/// it as a leader from before its restart.
 pub(crate) fn spawn_while_starting(
     env: &Env,
     quorum: &Quorum,
@@ -73,7 +76,8 @@ pub(crate) fn spawn_while_starting(
         let probe = DiskProbe {
             env: env.clone(),
             path: dir.join(log::PROBE),
-            // This mode creates no file. Nobody has checked yet that the directory belongs to this node.
+            // This mode creates no file. Nobody has checked yet that the directory belongs to this
+            // node.
             mode: OpenMode::Write,
             latency: Arc::default(),
         };
@@ -93,7 +97,8 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    /// Times a small write and read on the disk at intervals, until `should_stop` returns true. The metadata quorum uses these latencies to detect slow and hung nodes.
+    /// Times a small write and read on the disk at intervals, until `should_stop` returns true. The
+    /// metadata quorum uses these latencies to detect slow and hung nodes.
     ///
     /// Probing begins only once the cluster has other nodes, which could take over.
     async fn run_periodically(self, quorum: Quorum, should_stop: impl Fn() -> bool) {
@@ -135,7 +140,9 @@ impl DiskProbe {
     }
 }
 
-/// Closes all connections whenever a hung disk cuts this node off from the quorum. Requests that wait for the disk get no response, so their clients would otherwise look for another node only after a timeout.
+/// Closes all connections whenever a hung disk cuts this node off from the quorum. Requests that
+/// wait for the disk get no response, so their clients would otherwise look for another node only
+/// after a timeout.
 async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connections>) {
     node.quorum.until_in_cluster().await;
     loop {

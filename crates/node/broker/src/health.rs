@@ -1,7 +1,8 @@
-//! What keeps a cluster from working, as one node sees it: who is missing, what is at risk, and the command that helps.
+//! What keeps a cluster from working, as one node sees it: who is missing, what is at risk, and the
+//! command that helps.
 //!
-//! The log of a waiting node, the health page and `walser cluster status` all show these problems. They come from
-//! memory, and name no topic.
+//! The log of a waiting node, the health page and `walser cluster status` all show these problems.
+//! They come from memory, and name no topic.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,8 @@ impl fmt::Display for HealthProblem {
     }
 }
 
-/// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that helps with it.
+/// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that
+/// helps with it.
 fn critical_problem(
     id: &'static str,
     summary: String,
@@ -89,7 +91,8 @@ fn warning_problem(id: &'static str, summary: String, fix: &'static str) -> Heal
 }
 
 impl Cluster {
-    /// Collects what keeps the cluster from working, as this node sees it. Most problems are left out without a majority of the metadata quorum.
+    /// Collects what keeps the cluster from working, as this node sees it. Most problems are left
+    /// out without a majority of the metadata quorum.
     #[must_use]
     pub fn health(&self) -> ClusterHealth {
         let image = self.node.image();
@@ -131,7 +134,8 @@ impl Cluster {
             .any(|dir| dir.is_full() || dir.fatal_error().is_some())
     }
 
-    /// The health problems that only this node knows: those with tiered storage, slow links and reads, and the damaged records that it has found.
+    /// The health problems that only this node knows: those with tiered storage, slow links and
+    /// reads, and the damaged records that it has found.
     #[must_use]
     pub fn local_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
@@ -162,13 +166,15 @@ impl Cluster {
 }
 
 impl ClusterHealth {
-    /// Whether the node's view of its cluster is current. Otherwise its metadata may be long out of date, and requests wait.
+    /// Whether the node's view of its cluster is current. Otherwise its metadata may be long out of
+    /// date, and requests wait.
     #[must_use]
     pub fn has_current_view(&self) -> bool {
         self.has_majority && !self.is_waiting && !self.has_hung_disk()
     }
 
-    /// Whether a node is up, as far as this one knows. Without a majority, the metadata cannot record a loss.
+    /// Whether a node is up, as far as this one knows. Without a majority, the metadata cannot
+    /// record a loss.
     #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
         !self.down.contains(&node.0) && !self.silent.contains(&node.0)
@@ -179,7 +185,8 @@ impl ClusterHealth {
             .iter()
             .any(|problem| problem.id == "hung_disk" && problem.is_critical)
     }
-    /// The health that follows from the metadata quorum alone: whether there is a majority, and which nodes are silent, down or drained.
+    /// The health that follows from the metadata quorum alone: whether there is a majority, and
+    /// which nodes are silent, down or drained.
     fn from_quorum(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> ClusterHealth {
         let has_majority = !quorum.has_lost_contact();
         let image = quorum.image();
@@ -191,7 +198,8 @@ impl ClusterHealth {
                 )
         };
 
-        // The advice for a lost majority includes a recovery, which would do harm if the fault is this node's own.
+        // The advice for a lost majority includes a recovery, which would do harm if the fault is
+        // this node's own.
         let has_local_fault = quorum.has_halted() || quorum.is_cut_off_by_hung_disk();
         let mut problems = Vec::from_iter(
             (!has_majority && !has_local_fault).then(|| no_majority_problem(status)),
@@ -230,7 +238,8 @@ impl ClusterHealth {
         }
     }
 
-    /// The health of a node that has opened its metadata, and is not registered yet. It names what the start waits for.
+    /// The health of a node that has opened its metadata, and is not registered yet. It names what
+    /// the start waits for.
     pub(crate) fn for_starting_node(node: NodeId, quorum: &Quorum) -> ClusterHealth {
         let mut health = ClusterHealth {
             is_waiting: true,
@@ -256,8 +265,8 @@ impl ClusterHealth {
         health
     }
 
-    /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That loses nothing, and the other nodes
-    /// have probably moved too.
+    /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That
+    /// loses nothing, and the other nodes have probably moved too.
     pub(crate) fn with_advice_for_new_address(mut self) -> ClusterHealth {
         for problem in self
             .problems
@@ -269,7 +278,8 @@ impl ClusterHealth {
         self
     }
 
-    /// The health of a node with an empty data directory that looks for its cluster. `obstacles` says why each address on its join list has not admitted it.
+    /// The health of a node with an empty data directory that looks for its cluster. `obstacles`
+    /// says why each address on its join list has not admitted it.
     pub(crate) fn for_empty_node(obstacles: &BTreeMap<String, String>) -> ClusterHealth {
         let reasons = obstacles
             .iter()
@@ -291,7 +301,8 @@ impl ClusterHealth {
     }
 }
 
-/// The health problem of a node that cannot reach a majority of the metadata quorum, with the reason for each node that does not vote.
+/// The health problem of a node that cannot reach a majority of the metadata quorum, with the
+/// reason for each node that does not vote.
 fn no_majority_problem(status: &QuorumStatus) -> HealthProblem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
@@ -365,7 +376,9 @@ struct LeaderlessPartitions {
 }
 
 impl LeaderlessPartitions {
-    /// Counts the partitions without a leader, in two groups. Some wait for nodes to return, and those nodes are collected too. The others are unrecoverable: no node of the cluster is left in their ISR or ELR (eligible leader replicas).
+    /// Counts the partitions without a leader, in two groups. Some wait for nodes to return, and
+    /// those nodes are collected too. The others are unrecoverable: no node of the cluster is left
+    /// in their ISR or ELR (eligible leader replicas).
     fn from_image(image: &Image) -> LeaderlessPartitions {
         let mut leaderless = LeaderlessPartitions::default();
         for partition in image
@@ -374,10 +387,12 @@ impl LeaderlessPartitions {
             .filter(|partition| partition.leader.is_none())
         {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
-            // The next election compares the logs of all replicas, because none is known to have all committed records.
+            // The next election compares the logs of all replicas, because none is known to have
+            // all committed records.
             let awaits_all_replicas = partition.election_state.needs_log_comparison
                 && partition.isr_and_elr().next().is_none();
-            // After a crash, the only replica with all committed records has to be compared with a second one.
+            // After a crash, the only replica with all committed records has to be compared with a
+            // second one.
             let awaits_second_replica =
                 image.lacks_second_replica(partition) && partition.isr_and_elr().count() == 1;
             let candidates: Vec<NodeId> = if awaits_all_replicas || awaits_second_replica {
@@ -404,7 +419,8 @@ impl LeaderlessPartitions {
     }
 }
 
-/// The health problems of partitions that have no leader, or only one replica with all acknowledged records.
+/// The health problems of partitions that have no leader, or only one replica with all acknowledged
+/// records.
 fn partition_problems(image: &Image) -> Vec<HealthProblem> {
     let LeaderlessPartitions {
         waiting_count,
@@ -469,7 +485,8 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
 
 /// A warning for each live node with a full or failed disk.
 ///
-/// `local_node` is set if this node has such a disk. In a cluster of one node, the metadata does not record that.
+/// `local_node` is set if this node has such a disk. In a cluster of one node, the metadata does
+/// not record that.
 fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Item = HealthProblem> {
     let has_unhealthy_disk =
         move |node| !image.unwritable_directories(node).is_empty() || local_node == Some(node);
@@ -485,7 +502,8 @@ fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Ite
     })
 }
 
-/// A warning for each node whose clock is far off. Its text depends on whether a majority of the nodes agrees on the time.
+/// A warning for each node whose clock is far off. Its text depends on whether a majority of the
+/// nodes agrees on the time.
 fn clock_problems(status: &QuorumStatus, quorum: &Quorum) -> impl Iterator<Item = HealthProblem> {
     let is_disputed = quorum.is_time_disputed();
     status.clock_skews.iter().map(move |(node, ahead_ms)| {
@@ -508,7 +526,8 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
     })
 }
 
-/// A warning for each setting that must be equal on all nodes, but differs in the start configuration of some. It names those nodes, and the cluster's value if that is safe to show.
+/// A warning for each setting that must be equal on all nodes, but differs in the start
+/// configuration of some. It names those nodes, and the cluster's value if that is safe to show.
 fn setting_problems(image: &Image) -> impl Iterator<Item = HealthProblem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();

@@ -1,7 +1,8 @@
-//! Verifies replicas for the balancer. Before a replica is removed without a replacement, one that stays has to read all its records
-//! and find no damage.
+//! Verifies replicas for the balancer. Before a replica is removed without a replacement, one that
+//! stays has to read all its records and find no damage.
 //!
-//! A move that adds a replica needs none of this, because the records are checked while they are copied.
+//! A move that adds a replica needs none of this, because the records are checked while they are
+//! copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub(crate) struct IntegrityChecks {
     permits: Arc<Semaphore>,
     tasks: JoinSet<(ReplicaId, bool)>,
     running: BTreeSet<ReplicaId>,
-    /// The replicas that have passed, and whether the balancer's current planning pass has needed them.
+    /// The replicas that have passed, and whether the balancer's current planning pass has needed
+    /// them.
     verified_replicas: BTreeMap<ReplicaId, bool>,
 }
 
@@ -48,7 +50,8 @@ impl IntegrityChecks {
         !self.running.is_empty()
     }
 
-    /// Records the results of the replica checks that have finished. Returns whether there were any.
+    /// Records the results of the replica checks that have finished. Returns whether there were
+    /// any.
     pub fn collect_finished(&mut self) -> bool {
         let running_before = self.running.len();
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
@@ -62,9 +65,11 @@ impl IntegrityChecks {
         self.running.len() < running_before
     }
 
-    /// Whether a replica of the partition on one of the nodes `staying` has been read completely without damage. Only then may the balancer remove another replica.
+    /// Whether a replica of the partition on one of the nodes `staying` has been read completely
+    /// without damage. Only then may the balancer remove another replica.
     ///
-    /// If not, this starts such a check of an in-sync replica in the background, and returns false for now.
+    /// If not, this starts such a check of an in-sync replica in the background, and returns false
+    /// for now.
     pub fn has_verified_replica(
         &mut self,
         topic: TopicId,
@@ -109,7 +114,8 @@ impl IntegrityChecks {
         false
     }
 
-    /// Drops the results that the balancer's planning pass has not used, because they would be stale by the time they are needed.
+    /// Drops the results that the balancer's planning pass has not used, because they would be
+    /// stale by the time they are needed.
     pub fn forget_unused(&mut self) {
         self.verified_replicas
             .retain(|_, is_needed| std::mem::take(is_needed));

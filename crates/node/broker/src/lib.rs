@@ -1,7 +1,8 @@
-//! One node: owns its parts, starts and stops them, and administers settings, users and the cluster.
+//! One node: owns its parts, starts and stops them, and administers settings, users and the
+//! cluster.
 //!
-//! `replicas` has the partitions, and `drivers` the state machines on top of them. Front ends call these parts through
-//! [`Broker`]; it knows no protocol.
+//! `replicas` has the partitions, and `drivers` the state machines on top of them. Front ends call
+//! these parts through [`Broker`]; it knows no protocol.
 
 pub mod admin;
 mod admin_dispatcher;

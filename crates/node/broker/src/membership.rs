@@ -1,4 +1,5 @@
-//! Keeps this node a live member of its cluster: requests to be unfenced after it was taken for dead, and hands its partitions over before it stops.
+//! Keeps this node a live member of its cluster: requests to be unfenced after it was taken for
+//! dead, and hands its partitions over before it stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +56,9 @@ impl Membership {
         }
     }
 
-    /// Whenever the controller has fenced this node, as after a freeze or a network partition, requests to be unfenced until that succeeds. A node that is stopping stays fenced. Runs until the task is aborted.
+    /// Whenever the controller has fenced this node, as after a freeze or a network partition,
+    /// requests to be unfenced until that succeeds. A node that is stopping stays fenced. Runs
+    /// until the task is aborted.
     pub(crate) async fn run_unfence_loop(self: Arc<Membership>) {
         loop {
             self.fenced_signal.notified().await;
@@ -84,7 +87,9 @@ impl Membership {
         }
     }
 
-    /// Returns when every log directory has failed and other nodes can take over. The node should stop then: as a leader it rejects all writes, and as a follower it holds them up. A node that is alone stays, because its records can still be read.
+    /// Returns when every log directory has failed and other nodes can take over. The node should
+    /// stop then: as a leader it rejects all writes, and as a follower it holds them up. A node
+    /// that is alone stays, because its records can still be read.
     pub async fn wait_until_disks_failed(&self) {
         while self.node.quorum.is_alone()
             || self
@@ -108,7 +113,8 @@ impl Membership {
         image.broker(self.node.id).is_none() && image.brokers().next().is_some()
     }
 
-    /// Returns when an operator has removed this node from a cluster that goes on without it, and the quorum no longer needs its vote or cannot be reached.
+    /// Returns when an operator has removed this node from a cluster that goes on without it, and
+    /// the quorum no longer needs its vote or cannot be reached.
     pub async fn wait_until_removed(&self) {
         let mut metadata_version = self.node.applied_version.subscribe();
 
@@ -133,7 +139,9 @@ impl Membership {
         }
     }
 
-    /// Performs a controlled shutdown: hands the partitions that this node leads to other nodes, before it stops. It still serves clients meanwhile. Gives up with a warning after `HAND_OVER_TIMEOUT`.
+    /// Performs a controlled shutdown: hands the partitions that this node leads to other nodes,
+    /// before it stops. It still serves clients meanwhile. Gives up with a warning after
+    /// `HAND_OVER_TIMEOUT`.
     #[env::boxed]
     pub async fn hand_over_leadership(&self) {
         self.is_stopping.store(true, Ordering::Release);

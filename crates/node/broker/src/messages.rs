@@ -1,4 +1,5 @@
-//! Handles the requests of an operator's tools, and finds the link for other nodes, also while the node starts.
+//! Handles the requests of an operator's tools, and finds the link for other nodes, also while the
+//! node starts.
 
 use std::sync::Arc;
 
@@ -20,7 +21,9 @@ pub enum NodeMessageHandler {
 }
 
 impl NodeMessageHandler {
-    /// Handles a message that opens no link between nodes: a request of an operator's tool, or a message of a node with an old release, which is told why it is rejected. Returns the response; `None` for any other message.
+    /// Handles a message that opens no link between nodes: a request of an operator's tool, or a
+    /// message of a node with an old release, which is told why it is rejected. Returns the
+    /// response; `None` for any other message.
     #[env::boxed]
     pub async fn handle_message(&self, message: &[u8]) -> Option<Vec<u8>> {
         if questions::is_operator_request(message) {
@@ -29,7 +32,8 @@ impl NodeMessageHandler {
         metadata::reject_old_node(message)
     }
 
-    /// The link that accepts the connections of other nodes. `None` at the very beginning of a start.
+    /// The link that accepts the connections of other nodes. `None` at the very beginning of a
+    /// start.
     #[must_use]
     pub fn link(&self) -> Option<Arc<link::Link>> {
         match self {
@@ -49,7 +53,8 @@ impl NodeMessageHandler {
         }
     }
 
-    /// The part that plans and performs the recovery of a cluster without a majority. `None` until the node's metadata is open.
+    /// The part that plans and performs the recovery of a cluster without a majority. `None` until
+    /// the node's metadata is open.
     fn cluster_recovery(&self) -> Option<Arc<ClusterRecovery>> {
         match self {
             NodeMessageHandler::Running(broker) => Some(broker.recovery.clone()),
@@ -68,7 +73,8 @@ impl NodeMessageHandler {
     }
 }
 
-/// Decodes a request of an operator's tool about health, placement or recovery, and handles it. The response is a `Result` in JSON, whose error is a text for the operator.
+/// Decodes a request of an operator's tool about health, placement or recovery, and handles it. The
+/// response is a `Result` in JSON, whose error is a text for the operator.
 async fn handle_operator_request(node: &NodeMessageHandler, message: &[u8]) -> Vec<u8> {
     fn to_json<T: Serialize>(result: &Result<T, String>) -> Result<Vec<u8>, String> {
         serde_json::to_vec(result).map_err(|error| error.to_string())

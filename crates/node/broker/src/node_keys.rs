@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::Accounts;
 
-/// Tells the node that has the key with this id to replace it, because it is about to be revoked. Afterwards the others would reject that node, perhaps before it has heard why.
+/// Tells the node that has the key with this id to replace it, because it is about to be revoked.
+/// Afterwards the others would reject that node, perhaps before it has heard why.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplaceKey(pub String);
 
@@ -27,7 +28,9 @@ impl Accounts {
             },
         );
     }
-    /// Periodically records this node's TLS key in the metadata, and on the quorum's leader revokes the keys of nodes that have left. Runs until the future is dropped. Returns at once unless the cluster's own CA certifies the node's key.
+    /// Periodically records this node's TLS key in the metadata, and on the quorum's leader revokes
+    /// the keys of nodes that have left. Runs until the future is dropped. Returns at once unless
+    /// the cluster's own CA certifies the node's key.
     pub(crate) async fn maintain_node_keys(self) {
         while self.guard.has_managed_key() {
             let changes = [self.local_key_update(), self.revocations_of_former_nodes()].concat();
@@ -39,7 +42,8 @@ impl Accounts {
         }
     }
 
-    /// The change that records the id of this node's TLS key in the metadata. Empty if it is there already, or the node is not registered.
+    /// The change that records the id of this node's TLS key in the metadata. Empty if it is there
+    /// already, or the node is not registered.
     fn local_key_update(&self) -> Vec<PolicyChange> {
         let image = self.node.image();
         let key_id = self.guard.managed_key_id();
@@ -50,7 +54,8 @@ impl Accounts {
         vec![PolicyChange::SetNodeKey(self.node.id.0, key_id)]
     }
 
-    /// The changes that revoke the TLS keys of nodes that have left the cluster, and remove them from the metadata. Empty unless this node leads the quorum.
+    /// The changes that revoke the TLS keys of nodes that have left the cluster, and remove them
+    /// from the metadata. Empty unless this node leads the quorum.
     fn revocations_of_former_nodes(&self) -> Vec<PolicyChange> {
         let image = self.node.image();
         let quorum = self.node.quorum_status();
@@ -68,7 +73,10 @@ impl Accounts {
 
         let mut changes = Vec::new();
         for (&node, key_id) in keys.iter().filter(|(node, _)| !is_member(NodeId(**node))) {
-            // Two kinds of keys are removed without a revocation. A cluster that was restored from a backup lists the keys of nodes that were never its members: they have no registered log directories. And a node that has joined with a copy of another's data directory still uses that node's key.
+            // Two kinds of keys are removed without a revocation. A cluster that was restored from
+            // a backup lists the keys of nodes that were never its members: they have no registered
+            // log directories. And a node that has joined with a copy of another's data directory
+            // still uses that node's key.
             let was_member = !image.directories(NodeId(node)).is_empty();
             let is_in_use = keys
                 .iter()

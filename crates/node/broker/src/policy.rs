@@ -19,7 +19,9 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    /// Changes users, ACLs, quotas or tokens for a caller whose permission has been checked, and writes each change to the audit log. Returns a result for each change, once all live nodes have it.
+    /// Changes users, ACLs, quotas or tokens for a caller whose permission has been checked, and
+    /// writes each change to the audit log. Returns a result for each change, once all live nodes
+    /// have it.
     #[env::boxed]
     pub async fn change_policy(
         &self,
@@ -66,9 +68,12 @@ impl Accounts {
         Ok(results)
     }
 
-    /// Builds the metadata operation that makes `changes` to users, ACLs, quotas or tokens. The controller rejects it if the caller's credentials have ended before it arrives, or if it would leave no administrator.
+    /// Builds the metadata operation that makes `changes` to users, ACLs, quotas or tokens. The
+    /// controller rejects it if the caller's credentials have ended before it arrives, or if it
+    /// would leave no administrator.
     ///
-    /// Revocations are exempt. They take several operations, and an early one may end the caller's own credentials.
+    /// Revocations are exempt. They take several operations, and an early one may end the caller's
+    /// own credentials.
     fn policy_operation(&self, caller: &Caller, changes: Vec<PolicyChange>) -> Operation {
         if changes.iter().all(PolicyChange::is_revocation) {
             return Operation::ChangePolicy(changes);
@@ -93,7 +98,8 @@ impl Accounts {
 
     /// Makes sure at startup that somebody can log in as a super user.
     ///
-    /// If `admin.password` is set and new, the first super user gets that password. Otherwise, if nobody could log in, the node that founds the cluster generates a password.
+    /// If `admin.password` is set and new, the first super user gets that password. Otherwise, if
+    /// nobody could log in, the node that founds the cluster generates a password.
     ///
     /// Returns the generated password, and `None` in all other cases.
     #[env::boxed]
@@ -124,7 +130,8 @@ impl Accounts {
                 .strip_prefix("User:")
                 .is_some_and(|name| policy.users().contains_key(name))
         };
-        // An operator has deleted the first super user and made another user an administrator, so the first must not come back.
+        // An operator has deleted the first super user and made another user an administrator, so
+        // the first must not come back.
         let is_replaced = policy.user_id(admin).is_none()
             && self
                 .guard
@@ -147,9 +154,11 @@ impl Accounts {
         Ok(Some(password))
     }
 
-    /// Applies the setting `admin.password` at startup: gives the user `admin` that password, and ends the user's existing sessions.
+    /// Applies the setting `admin.password` at startup: gives the user `admin` that password, and
+    /// ends the user's existing sessions.
     ///
-    /// The metadata remembers the values that each node has started with. So a restart does not bring back a password that a command or another node has replaced since.
+    /// The metadata remembers the values that each node has started with. So a restart does not
+    /// bring back a password that a command or another node has replaced since.
     async fn apply_admin_password(
         &self,
         admin: &str,
@@ -183,7 +192,8 @@ impl Accounts {
             let mut changes =
                 PolicyChange::set_admin_password(&self.admin_password_record(admin, password));
             if image.policy().users().contains_key(admin) {
-                // Sessions that have logged in before this new random version number become invalid.
+                // Sessions that have logged in before this new random version number become
+                // invalid.
                 changes.push(PolicyChange::EndLogins(
                     admin.to_owned(),
                     self.node.env.random.next_u64(),
@@ -204,7 +214,8 @@ impl Accounts {
         )
     }
 
-    /// Makes changes to users that the node's settings call for, and no client. Fails if any of them is invalid.
+    /// Makes changes to users that the node's settings call for, and no client. Fails if any of
+    /// them is invalid.
     async fn change_at_start(&self, changes: Vec<PolicyChange>) -> Result<(), QuorumUnavailable> {
         let caller = self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into());
         let results = self.change_policy(&caller, changes).await?;

@@ -1,7 +1,9 @@
-//! What an operator's tools request from a node, mostly about recovery, in JSON inside an Envelope request.
+//! What an operator's tools request from a node, mostly about recovery, in JSON inside an Envelope
+//! request.
 //!
-//! A node responds while it starts too, because a cluster without a majority has no other way to be reached. The front end
-//! checks the caller's permissions: [`is_read_only_request`] tells what needs fewer.
+//! A node responds while it starts too, because a cluster without a majority has no other way to be
+//! reached. The front end checks the caller's permissions: [`is_read_only_request`] tells what
+//! needs fewer.
 
 use metadata::{NodeId, PartitionAtEpoch};
 use serde::de::DeserializeOwned;
@@ -28,7 +30,8 @@ pub enum OperatorRequest {
         /// The one of them that does it.
         newest: NodeId,
     },
-    /// What a recovery of partitions without a leader would do: a list of [`crate::PartitionRecoveryPlan`].
+    /// What a recovery of partitions without a leader would do: a list of
+    /// [`crate::PartitionRecoveryPlan`].
     PlanPartitions {
         /// The topic; `None` for all.
         topic: Option<String>,
@@ -74,7 +77,8 @@ pub fn is_operator_request(message: &[u8]) -> bool {
     message.starts_with(OPERATOR_REQUEST_PREFIX)
 }
 
-/// Whether a message is an operator's request that only reads the cluster's health or the balancer's overview.
+/// Whether a message is an operator's request that only reads the cluster's health or the
+/// balancer's overview.
 #[must_use]
 pub fn is_read_only_request(message: &[u8]) -> bool {
     let read_only_requests = [

@@ -1,8 +1,9 @@
 //! The first half of a start: which node this is, and its metadata.
 //!
-//! A node with an empty data directory and a join list looks for its cluster before it writes anything. A node that has other nodes
-//! takes part in the quorum from the moment its metadata is open, because it needs their help to continue. In both cases the caller has
-//! to pass their messages on before the start is complete ([`NodeInStartup`]).
+//! A node with an empty data directory and a join list looks for its cluster before it writes
+//! anything. A node that has other nodes takes part in the quorum from the moment its metadata is
+//! open, because it needs their help to continue. In both cases the caller has to pass their
+//! messages on before the start is complete ([`NodeInStartup`]).
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub struct PreparedStart {
 }
 
 impl Broker {
-    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node that is not alone has to respond to the others meanwhile, see [`Broker::prepare_start`].
+    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node
+    /// that is not alone has to respond to the others meanwhile, see [`Broker::prepare_start`].
     pub fn start(
         env: Env,
         config: BrokerConfig,
@@ -46,7 +48,8 @@ impl Broker {
         })
     }
 
-    /// Prepares a start, so that the caller can respond to other nodes and operators while [`PreparedStart::finish`] waits.
+    /// Prepares a start, so that the caller can respond to other nodes and operators while
+    /// [`PreparedStart::finish`] waits.
     pub fn prepare_start(
         env: Env,
         config: BrokerConfig,
@@ -63,14 +66,17 @@ impl PreparedStart {
         self.starting_node.clone()
     }
 
-    /// Starts the node: opens its metadata, waits for its cluster, and opens its partitions. Logs what it waits for meanwhile. Dropping the future is like a kill, which the data directory survives at any moment.
+    /// Starts the node: opens its metadata, waits for its cluster, and opens its partitions. Logs
+    /// what it waits for meanwhile. Dropping the future is like a kill, which the data directory
+    /// survives at any moment.
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(async move {
             let starting_node = self.starting_node();
             let start = async {
                 let opened = self.open_metadata().await?;
 
-                // A node that waits for its cluster already responds to other nodes, so it has to follow new certificates.
+                // A node that waits for its cluster already responds to other nodes, so it has to
+                // follow new certificates.
                 let guard = opened.guard.clone();
                 let reload_certificates = async {
                     guard.watch_certificates().await;
@@ -89,7 +95,8 @@ impl PreparedStart {
         })
     }
 
-    /// The first half of a start: determines the node id, locks the data directory, and opens the metadata quorum. From then on, the node can take part in a recovery of the cluster.
+    /// The first half of a start: determines the node id, locks the data directory, and opens the
+    /// metadata quorum. From then on, the node can take part in a recovery of the cluster.
     async fn open_metadata(self) -> Result<OpenedNode, StartError> {
         let PreparedStart {
             starting_node,
@@ -129,7 +136,8 @@ impl PreparedStart {
         quorum_config.defaults = to_controller_defaults(&config, node);
         let metadata_dir = config.metadata_log_dir.join(METADATA_DIR);
         let quorum = Quorum::open(env.clone(), metadata_dir, node, quorum_config).await?;
-        // Lets the security layer look up the addresses of the other members: those in the quorum, and those on the join list.
+        // Lets the security layer look up the addresses of the other members: those in the quorum,
+        // and those on the join list.
         let quorum_handle = quorum.clone();
         let join_list = config.cluster_join.clone();
         guard.set_peer_addresses(move || {
@@ -171,7 +179,8 @@ impl PreparedStart {
     }
 }
 
-/// Sets up the parts of a node's start that need no other node: tiered storage, the clock that follows the cluster's time, and security.
+/// Sets up the parts of a node's start that need no other node: tiered storage, the clock that
+/// follows the cluster's time, and security.
 async fn prepare(
     env: Env,
     config: BrokerConfig,
@@ -211,7 +220,10 @@ async fn prepare(
     })
 }
 
-/// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node without metadata looks for its cluster first, if it is meant to be one of several. `quorum_config` is updated to join the cluster that it has found, or to found a new one.
+/// Returns the settings with the node id: the operator's choice, else that of the data directory,
+/// else one from the cluster. A node without metadata looks for its cluster first, if it is meant
+/// to be one of several. `quorum_config` is updated to join the cluster that it has found, or to
+/// found a new one.
 async fn resolve_node_id(
     starting_node: &NodeInStartup,
     address: &str,

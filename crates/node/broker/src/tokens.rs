@@ -1,6 +1,8 @@
-//! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed when a new one is created.
+//! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed
+//! when a new one is created.
 //!
-//! A token logs in without the credential that requested it, so the revocation of a certificate's key has to end tokens too.
+//! A token logs in without the credential that requested it, so the revocation of a certificate's
+//! key has to end tokens too.
 
 use access::{Action, DelegationToken, PolicyChange, PolicyError, Resource, ResourceKind, Secret};
 use security::Caller;
@@ -38,7 +40,9 @@ pub enum TokenError {
 }
 
 impl Accounts {
-    /// Creates a delegation token for `owner`, and returns it with its secret. The caller's permission for that owner has been checked. `lifetime_ms` can only shorten the configured maximum. Also removes all expired tokens.
+    /// Creates a delegation token for `owner`, and returns it with its secret. The caller's
+    /// permission for that owner has been checked. `lifetime_ms` can only shorten the configured
+    /// maximum. Also removes all expired tokens.
     #[env::boxed]
     pub async fn create_token(
         &self,
@@ -52,7 +56,8 @@ impl Accounts {
             .trusted_ca_keys_of(caller)
             .ok_or(TokenError::NotAllowed)?;
         let random = security::random_text(&self.node.env);
-        // The id records the caller's certificate key and CAs, so that revoking them ends the token.
+        // The id records the caller's certificate key and CAs, so that revoking them ends the
+        // token.
         let id = DelegationToken::new_id(&random, caller.key_id(), &authorities);
         let secret = self.token_secret(caller, &id)?;
         if !renewers
@@ -98,7 +103,9 @@ impl Accounts {
         Ok((token, secret))
     }
 
-    /// Renews the delegation token with this secret, so that it expires after `period_ms`, or without a period ends it now. Returns its expiry time. The token has to belong to the caller.
+    /// Renews the delegation token with this secret, so that it expires after `period_ms`, or
+    /// without a period ends it now. Returns its expiry time. The token has to belong to the
+    /// caller.
     #[env::boxed]
     pub async fn expire_token(
         &self,
@@ -139,7 +146,8 @@ impl Accounts {
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
-    /// The valid delegation tokens that a caller may see. The secret is empty unless the token belongs to the caller.
+    /// The valid delegation tokens that a caller may see. The secret is empty unless the token
+    /// belongs to the caller.
     pub fn describe_tokens(
         &self,
         caller: &Caller,
@@ -167,11 +175,16 @@ impl Accounts {
         Ok(visible_tokens.collect())
     }
 
-    /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is that of the certificate, or empty if it is unknown.
+    /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is
+    /// that of the certificate, or empty if it is unknown.
     ///
-    /// The key's holder could have read the secret of any delegation token of its principal. So all tokens of that principal are ended too. The principal is found from `subject`, and from the tokens that were requested with the key.
+    /// The key's holder could have read the secret of any delegation token of its principal. So all
+    /// tokens of that principal are ended too. The principal is found from `subject`, and from the
+    /// tokens that were requested with the key.
     ///
-    /// The tokens are ended twice. The first pass runs before the revocation, because a cluster that mirrors this one would not retry it for a key that is already revoked. The second pass ends the tokens that were created in between.
+    /// The tokens are ended twice. The first pass runs before the revocation, because a cluster
+    /// that mirrors this one would not retry it for a key that is already revoked. The second pass
+    /// ends the tokens that were created in between.
     #[env::boxed]
     pub async fn revoke_key(
         &self,
@@ -191,7 +204,8 @@ impl Accounts {
             }
         }
 
-        // A revocation that will be rejected ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
+        // A revocation that will be rejected ends no token. The key's own tokens stay for now, so
+        // that a retry learns the principal too.
         let revocation = PolicyChange::RevokeKey {
             id: key_id.clone(),
             subject,
@@ -212,8 +226,8 @@ impl Accounts {
         Ok(Ok(()))
     }
 
-    /// Ends the tokens that belong to one of `principals`, or all tokens for `None`. The caller's permission has been checked. Returns how
-    /// many tokens have ended.
+    /// Ends the tokens that belong to one of `principals`, or all tokens for `None`. The caller's
+    /// permission has been checked. Returns how many tokens have ended.
     #[env::boxed]
     pub async fn revoke_tokens(
         &self,
@@ -224,7 +238,9 @@ impl Accounts {
             .await
     }
 
-    /// Ends the delegation tokens that belong to one of `principals`, or all for `None`. Keeps those that were requested with the certificate key `spared_key`. Returns how many have ended.
+    /// Ends the delegation tokens that belong to one of `principals`, or all for `None`. Keeps
+    /// those that were requested with the certificate key `spared_key`. Returns how many have
+    /// ended.
     async fn remove_tokens(
         &self,
         caller: &Caller,
@@ -258,7 +274,8 @@ impl Accounts {
         Ok(ended_count)
     }
 
-    /// The secret of the delegation token with this id. Fails if the caller may not use tokens at all, or they are off.
+    /// The secret of the delegation token with this id. Fails if the caller may not use tokens at
+    /// all, or they are off.
     fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenError> {
         if self.guard.is_revoked(caller) || !caller.may_manage_tokens() {
             return Err(TokenError::NotAllowed);

@@ -39,7 +39,8 @@ impl NodeInStartup {
         self.0.stage.borrow().clone()
     }
 
-    /// Returns once the start depends on other nodes, whose messages have to be handled from then on. Never returns for a node that is alone.
+    /// Returns once the start depends on other nodes, whose messages have to be handled from then
+    /// on. Never returns for a node that is alone.
     pub async fn wait_until_peers_needed(&self) {
         let needs_peers = |stage: &StartStage| match stage {
             StartStage::Initial => false,
@@ -67,7 +68,8 @@ impl NodeInStartup {
         }
     }
 
-    /// Whether the node has none of the addresses under which its cluster knows it, and no join list to find the others with.
+    /// Whether the node has none of the addresses under which its cluster knows it, and no join
+    /// list to find the others with.
     fn has_changed_address(&self, node: NodeId, quorum: &Quorum) -> bool {
         let config = &self.0.config;
         let is_advertised = |registered: &metadata::Endpoint| {
@@ -112,7 +114,8 @@ impl NodeInStartup {
     }
 }
 
-/// The defaults for topics from this node's start settings, which it uses for its decisions as the controller.
+/// The defaults for topics from this node's start settings, which it uses for its decisions as the
+/// controller.
 pub(crate) fn to_controller_defaults(config: &BrokerConfig, node: NodeId) -> ControllerDefaults {
     let topic_defaults = &config.topic_defaults;
     let min_in_sync = topic_defaults

@@ -1,10 +1,10 @@
 //! Drives state machines over the partitions of an internal topic.
 //!
-//! Each partition that this broker leads is a shard: a state machine, its parked requests, and the end
-//! offset of its records. The machine handles a request under the shard's lock, and its records are
-//! appended inline as one batch. The reply waits until that batch is acknowledged, so that no client sees
-//! what a crash could undo. The lock is held for the machine and the page-cache write, and never while
-//! waiting.
+//! Each partition that this broker leads is a shard: a state machine, its parked requests, and the
+//! end offset of its records. The machine handles a request under the shard's lock, and its records
+//! are appended inline as one batch. The reply waits until that batch is acknowledged, so that no
+//! client sees what a crash could undo. The lock is held for the machine and the page-cache write,
+//! and never while waiting.
 
 mod batches;
 mod leadership;
@@ -35,7 +35,8 @@ use replicas::append::wait_for_acks;
 /// How long timers wait while their partition cannot take records.
 const NO_CAPACITY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Runs the state machines of one internal topic: one for each partition that this broker leads, which is called a shard.
+/// Runs the state machines of one internal topic: one for each partition that this broker leads,
+/// which is called a shard.
 #[derive(Debug)]
 pub struct Coordinator<M: Machine> {
     env: Env,
@@ -59,8 +60,8 @@ pub struct DueTask<T> {
     pub shard: i32,
     /// The leader epoch in which this broker coordinates the shard.
     pub epoch: LeaderEpoch,
-    /// The task begins once everything below this offset of the partition is acknowledged. If that never happens, the shard that
-    /// replays the partition next issues the task again.
+    /// The task begins once everything below this offset of the partition is acknowledged. If that
+    /// never happens, the shard that replays the partition next issues the task again.
     pub after_offset: Offset,
     /// What has to be done.
     pub task: T,
@@ -116,7 +117,9 @@ impl<M: Machine> Default for ShardState<M> {
 }
 
 impl<M: Machine> Coordinator<M> {
-    /// Creates a coordinator that leads no partition of its internal topic yet. It will run one state machine (a shard) for each, created from `config`. Their follow-up work is sent to `tasks`. A reply waits up to `commit_timeout` for replication.
+    /// Creates a coordinator that leads no partition of its internal topic yet. It will run one
+    /// state machine (a shard) for each, created from `config`. Their follow-up work is sent to
+    /// `tasks`. A reply waits up to `commit_timeout` for replication.
     pub fn new(
         env: Env,
         config: M::Config,
@@ -174,9 +177,12 @@ impl<M: Machine> Coordinator<M> {
             .collect()
     }
 
-    /// Passes a request to the state machine of a shard (a partition of the internal topic), and appends the resulting records. Returns the reply once those are committed, or an error reply if this broker cannot coordinate the shard now.
+    /// Passes a request to the state machine of a shard (a partition of the internal topic), and
+    /// appends the resulting records. Returns the reply once those are committed, or an error reply
+    /// if this broker cannot coordinate the shard now.
     ///
-    /// `verification` proves that the partition belongs to the producer's transaction, which the first records of a transaction need.
+    /// `verification` proves that the partition belongs to the producer's transaction, which the
+    /// first records of a transaction need.
     #[env::boxed]
     pub async fn submit(
         &self,
@@ -189,7 +195,8 @@ impl<M: Machine> Coordinator<M> {
             return M::reject_request(&request, ShardError::NotCoordinator);
         }
 
-        // Rejects early what the log would reject, because the whole shard has to be replayed after a failed append.
+        // Rejects early what the log would reject, because the whole shard has to be replayed after
+        // a failed append.
         if M::may_write(&request)
             && (shard.partition.is_under_min_isr()
                 || !M::has_capacity(&shard.partition, Some(&request)))
@@ -197,7 +204,8 @@ impl<M: Machine> Coordinator<M> {
             return M::reject_request(&request, ShardError::NotAvailable);
         }
 
-        // If this broker's metadata may be outdated, the reply may have to be an error. The machine consumes the request, so this builds that error in advance.
+        // If this broker's metadata may be outdated, the reply may have to be an error. The machine
+        // consumes the request, so this builds that error in advance.
         let error_if_replaced = (!self.is_confirmed_leader(shard))
             .then(|| M::reject_request(&request, ShardError::NotCoordinator));
 
@@ -256,7 +264,9 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Whether this broker still leads the shard's partition. If the node has heard of newer metadata, waits for that first. A node without contact to the quorum hears of nothing, so the caller has to check that too.
+    /// Whether this broker still leads the shard's partition. If the node has heard of newer
+    /// metadata, waits for that first. A node without contact to the quorum hears of nothing, so
+    /// the caller has to check that too.
     pub async fn confirm_leadership(&self, shard: &Shard<M>) -> bool {
         self.is_confirmed_leader(shard)
             || env::clock::timeout(self.commit_timeout, self.quorum.announced_image())
@@ -264,7 +274,8 @@ impl<M: Machine> Coordinator<M> {
                 .is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
-    /// Whether the node has all metadata that it has heard of, and still leads the shard's partition according to it.
+    /// Whether the node has all metadata that it has heard of, and still leads the shard's
+    /// partition according to it.
     #[must_use]
     pub fn is_confirmed_leader(&self, shard: &Shard<M>) -> bool {
         self.quorum
@@ -272,12 +283,14 @@ impl<M: Machine> Coordinator<M> {
             .is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
-    /// Waits until all records of the shard's partition below `offset` are acknowledged by its replicas. Fails after the commit timeout, or if this broker may no longer be the coordinator.
+    /// Waits until all records of the shard's partition below `offset` are acknowledged by its
+    /// replicas. Fails after the commit timeout, or if this broker may no longer be the
+    /// coordinator.
     async fn await_commit(&self, shard: &Shard<M>, offset: Offset) -> Result<(), ShardError> {
         let acknowledgement = wait_for_acks(&shard.partition, offset, shard.epoch);
         match env::clock::timeout(self.commit_timeout, acknowledgement).await {
-            // Another node may coordinate the shard by now, and know newer state. Checked last, because this
-            // process may have been frozen meanwhile.
+            // Another node may coordinate the shard by now, and know newer state. Checked last,
+            // because this process may have been frozen meanwhile.
             Some(Ok(())) if self.quorum.has_lost_contact() => Err(ShardError::NotCoordinator),
             Some(Ok(())) => Ok(()),
             Some(Err(AckError::NotLeader)) => Err(ShardError::NotCoordinator),
@@ -285,7 +298,9 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Changes a shard's state machine without a client's request, and appends the resulting records. `change` also gets the monotonic and the wall time. Does nothing while the shard is loading.
+    /// Changes a shard's state machine without a client's request, and appends the resulting
+    /// records. `change` also gets the monotonic and the wall time. Does nothing while the shard is
+    /// loading.
     pub fn update_machine(
         &self,
         shard: &Arc<Shard<M>>,
@@ -299,7 +314,8 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Writes a transaction's commit or abort marker to the shard's partition, and tells its state machine the outcome. `None` if the shard is still loading.
+    /// Writes a transaction's commit or abort marker to the shard's partition, and tells its state
+    /// machine the outcome. `None` if the shard is still loading.
     pub(crate) fn write_marker(
         &self,
         shard: &Shard<M>,
@@ -316,9 +332,12 @@ impl<M: Machine> Coordinator<M> {
         Some(appended)
     }
 
-    /// Carries out what a state machine has decided in one step: appends its records, sends its follow-up tasks, and passes its replies to the requests that wait for them. Also updates the shard's timer.
+    /// Carries out what a state machine has decided in one step: appends its records, sends its
+    /// follow-up tasks, and passes its replies to the requests that wait for them. Also updates the
+    /// shard's timer.
     ///
-    /// `request_token` identifies the request that caused the step, if any. The result has that request's reply, or a channel on which it will arrive.
+    /// `request_token` identifies the request that caused the step, if any. The result has that
+    /// request's reply, or a channel on which it will arrive.
     fn apply_step(
         &self,
         shard: &Arc<Shard<M>>,
@@ -394,7 +413,8 @@ impl<M: Machine> Coordinator<M> {
         RequestState::Parked(receiver)
     }
 
-    /// Appends a state machine's records to the shard's partition, as part of `transaction` if there is one. Returns the high watermark at which they are acknowledged.
+    /// Appends a state machine's records to the shard's partition, as part of `transaction` if
+    /// there is one. Returns the high watermark at which they are acknowledged.
     fn append_records(
         &self,
         shard: &Shard<M>,
@@ -423,7 +443,8 @@ impl<M: Machine> Coordinator<M> {
         for records in batches::split_into_batches(records, large_record, M::must_share_batch) {
             let mut batch = BatchBuilder::new(Codec::None);
             if let Some((producer, epoch)) = transaction {
-                // Sequence number 0, as in Kafka. The log does not check the sequence numbers of coordinators.
+                // Sequence number 0, as in Kafka. The log does not check the sequence numbers of
+                // coordinators.
                 batch = batch.producer(producer, epoch, 0).transactional();
             }
 
@@ -440,7 +461,9 @@ impl<M: Machine> Coordinator<M> {
         Ok(end)
     }
 
-    /// Handles a failed append, after which the state machine is ahead of its log. Drops the machine, turns all its replies into retriable errors, and has the shard replayed from the log. If the log is fenced, the shard stays closed until a restart.
+    /// Handles a failed append, after which the state machine is ahead of its log. Drops the
+    /// machine, turns all its replies into retriable errors, and has the shard replayed from the
+    /// log. If the log is fenced, the shard stays closed until a restart.
     fn handle_failed_append(&self, state: &mut ShardState<M>, step: &mut Step<M>) {
         step.tasks.clear();
         let replies = std::mem::take(&mut step.replies).into_iter();
@@ -454,7 +477,8 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Runs the timers of all shards' state machines, and reloads the shards whose append has failed, as long as the broker runs.
+    /// Runs the timers of all shards' state machines, and reloads the shards whose append has
+    /// failed, as long as the broker runs.
     pub async fn run_timer_loop(self: Arc<Self>) {
         loop {
             self.reload_failed_shards();
@@ -477,7 +501,9 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Runs the timers of each coordinator state machine whose deadline has passed. Postpones them if its partition could not take the records that they may write, because a rejected append forces a replay.
+    /// Runs the timers of each coordinator state machine whose deadline has passed. Postpones them
+    /// if its partition could not take the records that they may write, because a rejected append
+    /// forces a replay.
     fn run_due_timers(&self, now: Duration) {
         for shard in self.shards() {
             let mut state = shard.state.lock();
@@ -501,7 +527,8 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Returns the monotonic and the wall time, after telling the machine how uncertain the wall time is.
+    /// Returns the monotonic and the wall time, after telling the machine how uncertain the wall
+    /// time is.
     fn read_clocks_for(&self, machine: &mut M) -> (Duration, Timestamp) {
         machine.set_clock_uncertainty(self.quorum.time_uncertainty_ms());
         self.read_clocks()
@@ -539,18 +566,22 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Adds to `report` the offsets that retention has to keep, because a reader has not finished them (its claims). The readers are the groups, queues or MQTT sessions of this coordinator partition. Does nothing while its state is loading.
+    /// Adds to `report` the offsets that retention has to keep, because a reader has not finished
+    /// them (its claims). The readers are the groups, queues or MQTT sessions of this coordinator
+    /// partition. Does nothing while its state is loading.
     pub(crate) fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         let state = self.state.lock();
         if let Some(machine) = &state.machine {
             machine.report_claims(report);
-            // MQTT's state machine copies records into its own log. It needs the originals until that log is acknowledged up to here.
+            // MQTT's state machine copies records into its own log. It needs the originals until
+            // that log is acknowledged up to here.
             let copied_end = M::COPIES_RECORDS.then_some(state.end_offset);
             report.mark_shard_reported(self.partition.clone(), self.epoch, copied_end);
         }
     }
 
-    /// Whether the metadata shows that the shard's partition is deleted, or has a later leader epoch. The local replica may not have its new role yet.
+    /// Whether the metadata shows that the shard's partition is deleted, or has a later leader
+    /// epoch. The local replica may not have its new role yet.
     fn is_superseded_in(&self, image: &Image) -> bool {
         let id = self.partition.id();
         let partition = image
@@ -561,7 +592,8 @@ impl<M: Machine> Shard<M> {
 }
 
 impl<M: Machine> ShardState<M> {
-    /// Sends each reply to the request that waits for it, with the high watermark that has to be reached before the client gets it.
+    /// Sends each reply to the request that waits for it, with the high watermark that has to be
+    /// reached before the client gets it.
     fn send_parked_replies(
         &mut self,
         replies: Vec<(RequestToken, M::Reply)>,

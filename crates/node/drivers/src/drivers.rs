@@ -23,7 +23,8 @@ use crate::queues::{Leases, Queues};
 use crate::register::ClaimCollector;
 use crate::transactions::Transactions;
 
-/// The parts of a node that run groups, transactions, queues and delayed delivery over its partitions. Each holds handles only to those before it.
+/// The parts of a node that run groups, transactions, queues and delayed delivery over its
+/// partitions. Each holds handles only to those before it.
 #[derive(Debug)]
 pub struct Drivers {
     pub(crate) replicas: Arc<Replicas>,
@@ -84,7 +85,9 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
 }
 
 impl Drivers {
-    /// Creates the parts that run on a node's partitions: the coordinators of groups, transactions and queues, delayed delivery, and leases on single records. The claim collector finds out which records readers still need, and deletes the rest. They lead nothing yet.
+    /// Creates the parts that run on a node's partitions: the coordinators of groups, transactions
+    /// and queues, delayed delivery, and leases on single records. The claim collector finds out
+    /// which records readers still need, and deletes the rest. They lead nothing yet.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>) -> Drivers {
         let groups = Arc::new(Groups::new(replicas.clone()));
@@ -120,7 +123,8 @@ impl Drivers {
         }
     }
 
-    /// Adds a protocol's coordinator, which from now on follows the leadership of its internal topic. The caller runs [`Coordinator::run_timer_loop`].
+    /// Adds a protocol's coordinator, which from now on follows the leadership of its internal
+    /// topic. The caller runs [`Coordinator::run_timer_loop`].
     pub fn register_coordinator<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         // Holding the lock keeps a newer change of leadership from being applied before this one.
         let mut coordinators = self.coordinators.write();
@@ -132,7 +136,8 @@ impl Drivers {
         }
     }
 
-    /// Calls `read` with each loaded state machine of type `M`, unless another node has taken over its partition.
+    /// Calls `read` with each loaded state machine of type `M`, unless another node has taken over
+    /// its partition.
     pub fn for_each_machine<M: Machine>(&self, mut read: impl FnMut(&M)) {
         let shards_of_type = |coordinator: &Arc<dyn AnyCoordinator>| {
             (&**coordinator as &dyn Any)
@@ -154,7 +159,8 @@ impl Drivers {
             .cloned()
     }
 
-    /// Adds to `report` the offsets that readers have not finished (their claims), from all coordinators of this node.
+    /// Adds to `report` the offsets that readers have not finished (their claims), from all
+    /// coordinators of this node.
     pub(crate) fn report_claims(&self, report: &mut ClaimsReport) {
         // A node without contact to the quorum may have lost its shards without hearing of it.
         if !self.replicas.node.is_cut_off_from_quorum() {
@@ -165,13 +171,15 @@ impl Drivers {
         }
     }
 
-    /// The last leader epoch in which a partition may have lost the end of its log; zero if there was none.
+    /// The last leader epoch in which a partition may have lost the end of its log; zero if there
+    /// was none.
     #[must_use]
     pub fn last_truncation_epoch(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
         last_truncation_epoch(&self.replicas.node.image(), topic, partition)
     }
 
-    /// Starts the timers and the background tasks of groups, transactions, queues, leases and retention by claims.
+    /// Starts the timers and the background tasks of groups, transactions, queues, leases and
+    /// retention by claims.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.groups.coordinator.clone().run_timer_loop());
         tasks.spawn(self.transactions.coordinator.clone().run_timer_loop());
@@ -185,7 +193,8 @@ impl Drivers {
 }
 
 impl Observer for Drivers {
-    /// Passes a change of leadership in a topic to its coordinator if it is internal, and otherwise to delayed delivery.
+    /// Passes a change of leadership in a topic to its coordinator if it is internal, and otherwise
+    /// to delayed delivery.
     fn on_topic_changed(&self, topic: &Topic) {
         match self.coordinator_of(topic) {
             Some(coordinator) => coordinator.follow_topic(topic),
@@ -195,7 +204,9 @@ impl Observer for Drivers {
         }
     }
 
-    /// Handles the deletion of a topic. For an internal one, its coordinator resigns. For any other, its committed offsets are deleted, and its undelivered messages are reported as dropped.
+    /// Handles the deletion of a topic. For an internal one, its coordinator resigns. For any
+    /// other, its committed offsets are deleted, and its undelivered messages are reported as
+    /// dropped.
     fn on_topic_deleted(&self, topic: &Topic) {
         if let Some(coordinator) = self.coordinator_of(topic) {
             coordinator.resign();

@@ -1,7 +1,7 @@
 //! Counts the waiting messages that this node dropped, and names them in the log.
 //!
-//! The counts are offsets, because the records are gone. They include the markers of transactions, and records that a
-//! filter would have passed over.
+//! The counts are offsets, because the records are gone. They include the markers of transactions,
+//! and records that a filter would have passed over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,21 +48,25 @@ const REASON_LABELS: [&str; 6] = [
     "delivery_limit",
 ];
 
-/// Counts the messages that this node has dropped before their consumers had them, and tracks the deletions that cause such drops.
+/// Counts the messages that this node has dropped before their consumers had them, and tracks the
+/// deletions that cause such drops.
 #[derive(Debug, Default)]
 pub struct DropCounters {
     totals: [[AtomicU64; REASON_LABELS.len()]; 4],
     /// For each partition, the offset below which clients have deleted records through this node.
     requested_log_starts: Mutex<BTreeMap<(TopicId, i32), Offset>>,
-    /// Partitions whose log start offset moves, until their queue has been opened to count what it lost.
+    /// Partitions whose log start offset moves, until their queue has been opened to count what it
+    /// lost.
     trimmed_partitions: Mutex<BTreeMap<(TopicId, i32), Arc<Partition>>>,
     has_trimmed_partitions: Notify,
 }
 
 impl DropCounters {
-    /// The counts of dropped messages for one kind of consumer, for metrics. Returns the label and the total of each reason that can apply to that kind.
+    /// The counts of dropped messages for one kind of consumer, for metrics. Returns the label and
+    /// the total of each reason that can apply to that kind.
     ///
-    /// `Queue` is an AMQP or STOMP queue, and `Share` an MQTT shared subscription; neither has a delivery limit. `Timer` stands for delayed messages, which retention never deletes.
+    /// `Queue` is an AMQP or STOMP queue, and `Share` an MQTT shared subscription; neither has a
+    /// delivery limit. `Timer` stands for delayed messages, which retention never deletes.
     pub fn totals(&self, consumer_kind: ConsumerKind) -> impl Iterator<Item = (&'static str, u64)> {
         let reasons: &[DropReason] = match consumer_kind {
             ConsumerKind::Group => &[
@@ -96,7 +100,9 @@ impl DropCounters {
         total.fetch_add(messages.try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Records that messages of a partition were dropped before their consumers had them: in the metrics, in the list of recent drops for operators, and in the log. `group` is used only for [`ConsumerKind::Group`].
+    /// Records that messages of a partition were dropped before their consumers had them: in the
+    /// metrics, in the list of recent drops for operators, and in the log. `group` is used only for
+    /// [`ConsumerKind::Group`].
     pub(crate) fn report(
         &self,
         consumer_kind: ConsumerKind,
@@ -141,7 +147,8 @@ impl DropCounters {
         self.record_trim(Some(partition.clone()));
     }
 
-    /// Tells why the records below `end` are gone: a client's DeleteRecords, or retention. Only the node that took a request remembers it, but without retention there is no other cause.
+    /// Tells why the records below `end` are gone: a client's DeleteRecords, or retention. Only the
+    /// node that took a request remembers it, but without retention there is no other cause.
     pub(crate) fn deletion_reason(&self, partition: &Partition, end: Offset) -> DropReason {
         let config = partition.config();
         let is_requested = self

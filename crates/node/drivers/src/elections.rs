@@ -1,4 +1,5 @@
-//! Looks up the unclean elections and truncations that partitions have had. `replicas::positions` validates offsets against them.
+//! Looks up the unclean elections and truncations that partitions have had. `replicas::positions`
+//! validates offsets against them.
 
 use metadata::{Image, PartitionImage, TopicId};
 use records::LeaderEpoch;
@@ -25,7 +26,8 @@ pub(crate) fn last_truncation_epoch(image: &Image, topic: TopicId, partition: i3
     })
 }
 
-/// The epoch of the last unclean election of the partition that stores the queues of a group; zero if it had none.
+/// The epoch of the last unclean election of the partition that stores the queues of a group; zero
+/// if it had none.
 pub(crate) fn share_state_election_epoch(image: &Image, group: &str) -> LeaderEpoch {
     let state_partition = coordinator_partition(image, SHARE_STATE_TOPIC, group);
     state_partition.map_or(LeaderEpoch::ZERO, |partition| {
@@ -33,7 +35,8 @@ pub(crate) fn share_state_election_epoch(image: &Image, group: &str) -> LeaderEp
     })
 }
 
-/// The metadata of the partition of an internal topic that holds a group's state. `None` if the topic does not exist yet.
+/// The metadata of the partition of an internal topic that holds a group's state. `None` if the
+/// topic does not exist yet.
 pub(crate) fn coordinator_partition<'a>(
     image: &'a Image,
     topic: &str,
@@ -44,7 +47,8 @@ pub(crate) fn coordinator_partition<'a>(
     topic.partition(coordinators::partition_for(group, count).try_into().ok()?)
 }
 
-/// The epoch that began with the partition's last unclean election, if nothing was appended since. A coordinator then has yet to deal with the records that may be lost. Blocks on the disk.
+/// The epoch that began with the partition's last unclean election, if nothing was appended since.
+/// A coordinator then has yet to deal with the records that may be lost. Blocks on the disk.
 pub fn unhandled_unclean_election(
     replicas: &Replicas,
     topic: &str,

@@ -16,7 +16,9 @@ use crate::drivers::Drivers;
 use replicas::topics::{CreateTopic, TopicError, is_internal};
 
 impl Drivers {
-    /// Handles a heartbeat in a group whose assignment the broker computes (a consumer, share or streams group). Creates the internal topics that a streams group lacks, and reports a failure to do so in the reply's status.
+    /// Handles a heartbeat in a group whose assignment the broker computes (a consumer, share or
+    /// streams group). Creates the internal topics that a streams group lacks, and reports a
+    /// failure to do so in the reply's status.
     #[env::boxed]
     pub async fn group_heartbeat(
         &self,
@@ -47,7 +49,9 @@ impl Drivers {
         Ok(reply)
     }
 
-    /// Creates the internal topics of a streams group, and returns the message of the first failure. A timeout returns `None` too, because the group's heartbeats ask again as long as a topic is missing.
+    /// Creates the internal topics of a streams group, and returns the message of the first
+    /// failure. A timeout returns `None` too, because the group's heartbeats ask again as long as a
+    /// topic is missing.
     async fn create_internal_topics(&self, missing: &[InternalTopic]) -> Option<String> {
         let topics = missing.iter().map(|topic| CreateTopic {
             name: topic.name.to_string(),
@@ -78,9 +82,12 @@ impl Drivers {
             })
     }
 
-    /// Deletes a group without members, with its offsets, its share partitions, its RocketMQ retry topic and its settings.
+    /// Deletes a group without members, with its offsets, its share partitions, its RocketMQ retry
+    /// topic and its settings.
     ///
-    /// The coordinator goes first, because only it can reject the deletion. A retry topic without a group shows an interrupted deletion, which this finishes. Settings alone are for a future group, and stay.
+    /// The coordinator goes first, because only it can reject the deletion. A retry topic without a
+    /// group shows an interrupted deletion, which this finishes. Settings alone are for a future
+    /// group, and stay.
     #[env::boxed]
     pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;

@@ -56,7 +56,9 @@ impl Groups {
         }
     }
 
-    /// Passes a request to the group's coordinator on this broker, and returns the reply once its records are committed. Fetched offsets are first corrected if their partition has lost records in an unclean election.
+    /// Passes a request to the group's coordinator on this broker, and returns the reply once its
+    /// records are committed. Fetched offsets are first corrected if their partition has lost
+    /// records in an unclean election.
     pub async fn request(&self, request: GroupRequest) -> GroupReply {
         let GroupRequest::FetchOffsets(fetch) = &request else {
             return self.request_in_transaction(request, None).await;
@@ -75,7 +77,9 @@ impl Groups {
         }
     }
 
-    /// Passes a request to the group's coordinator on this broker, and returns the reply once its records are committed. A transaction's first offset commit needs `verification`, which proves that the group's partition belongs to the transaction.
+    /// Passes a request to the group's coordinator on this broker, and returns the reply once its
+    /// records are committed. A transaction's first offset commit needs `verification`, which
+    /// proves that the group's partition belongs to the transaction.
     pub(crate) async fn request_in_transaction(
         &self,
         request: GroupRequest,
@@ -115,7 +119,8 @@ impl Groups {
         failure.map_or(Ok(groups), Err)
     }
 
-    /// Lists the matching groups of this broker, from all partitions of the offsets topic that respond within `timeout`. Also returns the error of the first one that does not.
+    /// Lists the matching groups of this broker, from all partitions of the offsets topic that
+    /// respond within `timeout`. Also returns the error of the first one that does not.
     #[env::boxed]
     pub async fn list_available(
         &self,
@@ -158,8 +163,8 @@ impl Groups {
         Some(self.coordinator.shard_of(group)?.partition().clone())
     }
 
-    /// Writes a transaction's end marker to a partition of the offsets topic. `None` if its groups are still
-    /// being loaded, or another broker coordinates them.
+    /// Writes a transaction's end marker to a partition of the offsets topic. `None` if its groups
+    /// are still being loaded, or another broker coordinates them.
     pub(crate) fn write_marker(
         &self,
         partition: i32,
@@ -186,7 +191,8 @@ impl Machine for GroupShard {
     type Reply = GroupReply;
     type Task = Infallible;
 
-    /// Reports, for each requested partition, the offsets that consumer groups have not read (their claim): all from the committed offset on.
+    /// Reports, for each requested partition, the offsets that consumer groups have not read (their
+    /// claim): all from the committed offset on.
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (topic, index) in report.requested_partitions() {
             let Some(safety) = topic
@@ -196,7 +202,8 @@ impl Machine for GroupShard {
                 continue;
             };
             for (committed, commit_epoch) in self.consumer_positions(&topic.name, index) {
-                // The epoch is set only if the partition has lost records since the commit. The group then claims the whole log.
+                // The epoch is set only if the partition has lost records since the commit. The
+                // group then claims the whole log.
                 let truncated_epoch = commit_epoch_if_truncated(safety, commit_epoch);
                 let unread = [committed..records::Offset::MAX];
                 report.add(
@@ -303,7 +310,8 @@ pub(crate) fn duration_from_ms(ms: i32) -> Duration {
     Duration::from_millis(ms.max(0).unsigned_abs().into())
 }
 
-/// Extracts the group coordinator's settings from the broker's. Offsets never expire while `log.retention.hold` is set.
+/// Extracts the group coordinator's settings from the broker's. Offsets never expire while
+/// `log.retention.hold` is set.
 fn group_config(config: &BrokerConfig) -> GroupConfig {
     let to_u32 = |value: usize| u32::try_from(value).unwrap_or(u32::MAX);
     GroupConfig {
@@ -312,7 +320,8 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
         initial_rebalance_delay: duration_from_ms(config.group_initial_rebalance_delay_ms),
         group_size_max: to_u32(config.group_max_size),
         metadata_bytes_max: to_u32(config.offset_metadata_max_bytes),
-        // The setting is for restored clusters. A restored group that lost its offsets would skip the restored records.
+        // The setting is for restored clusters. A restored group that lost its offsets would skip
+        // the restored records.
         offsets_retention: if config.remote.holds_retention {
             Duration::MAX
         } else {
@@ -323,12 +332,14 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
     }
 }
 
-/// The leader epoch in which an offset was committed, if its partition has lost records since, so that the offset may be invalid. `safety` has the partition's history of unclean elections.
+/// The leader epoch in which an offset was committed, if its partition has lost records since, so
+/// that the offset may be invalid. `safety` has the partition's history of unclean elections.
 fn commit_epoch_if_truncated(
     safety: &metadata::ElectionState,
     commit_epoch: records::LeaderEpoch,
 ) -> Option<records::LeaderEpoch> {
-    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit counts as older than the partition's first loss of records.
+    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit counts as older
+    // than the partition's first loss of records.
     let epoch = match commit_epoch {
         records::LeaderEpoch::NONE => safety.assumed_offset_epoch()?,
         stored_epoch => stored_epoch,

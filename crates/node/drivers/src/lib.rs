@@ -1,7 +1,9 @@
-//! Runs the state machines of `coordinators` over the partitions that this node leads: groups, transactions, queues
-//! and delayed records. Protocols register further ones with [`Drivers::register_coordinator`].
+//! Runs the state machines of `coordinators` over the partitions that this node leads: groups,
+//! transactions, queues and delayed records. Protocols register further ones with
+//! [`Drivers::register_coordinator`].
 //!
-//! All their state is in logs, so another leader goes on where this one stopped. They know no protocol.
+//! All their state is in logs, so another leader goes on where this one stopped. They know no
+//! protocol.
 
 mod accounts;
 pub mod claims;

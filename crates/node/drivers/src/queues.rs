@@ -1,10 +1,13 @@
-//! Queues: the state machines of `coordinators::queue`, driven at the leaders of partitions and over the partitions of `__share_group_state`. A queue is one group's view of one partition, which Kafka calls a share partition.
+//! Queues: the state machines of `coordinators::queue`, driven at the leaders of partitions and
+//! over the partitions of `__share_group_state`. A queue is one group's view of one partition,
+//! which Kafka calls a share partition.
 //!
-//! A front end keeps a [`QueueConsumer`] for each of its clients. A queue is opened when the first consumer asks for
-//! it, and closed when nobody needs it. One task for each group stores progress, runs timers and writes dead
-//! letters, so a request that is cancelled leaves nothing half done.
+//! A front end keeps a [`QueueConsumer`] for each of its clients. A queue is opened when the first
+//! consumer asks for it, and closed when nobody needs it. One task for each group stores progress,
+//! runs timers and writes dead letters, so a request that is cancelled leaves nothing half done.
 //!
-//! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's queues, one queue.
+//! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's
+//! queues, one queue.
 
 mod amqp_queues;
 mod common;

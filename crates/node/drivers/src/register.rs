@@ -1,4 +1,5 @@
-//! Collects the claims on the partitions that this node leads, and deletes what nobody needs. A claim is a set of offsets that a reader (a group, queue or MQTT session) has not finished.
+//! Collects the claims on the partitions that this node leads, and deletes what nobody needs. A
+//! claim is a set of offsets that a reader (a group, queue or MQTT session) has not finished.
 //!
 //! One task does that in reviews. A review asks every node once, for all partitions that are due.
 
@@ -29,13 +30,15 @@ const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 const REVIEW_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The pause for a partition that waits for something brief, such as a shard that loads.
 const SHORT_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The longest pause for a partition that waits for a reader or a replica. Those tell nobody when they have caught up.
+/// The longest pause for a partition that waits for a reader or a replica. Those tell nobody when
+/// they have caught up.
 const LONG_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Shards of internal topics, each with its topic and its partition index.
 type ReportedShards = BTreeSet<(String, i32)>;
 
-/// Finds out which offsets the readers of this node's partitions still need, and deletes the others. The locks are held for a look-up.
+/// Finds out which offsets the readers of this node's partitions still need, and deletes the
+/// others. The locks are held for a look-up.
 #[derive(Debug)]
 pub struct ClaimCollector {
     replicas: Arc<Replicas>,
@@ -59,7 +62,8 @@ struct LastReview {
     retry_delay: Duration,
 }
 
-/// What decides whose claims count in a partition. The result of a review holds only while this stays the same.
+/// What decides whose claims count in a partition. The result of a review holds only while this
+/// stays the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ClaimPolicy {
     epoch: LeaderEpoch,
@@ -70,7 +74,8 @@ struct ClaimPolicy {
     has_mqtt: bool,
     /// Whether an operator has given the topic a retention. That deletes whatever readers need.
     has_explicit_retention: bool,
-    /// MQTT cannot store its progress on a full disk, and only retention frees space there. So its claims then hold as those of groups do.
+    /// MQTT cannot store its progress on a full disk, and only retention frees space there. So its
+    /// claims then hold as those of groups do.
     is_disk_full: bool,
 }
 
@@ -88,7 +93,8 @@ impl ClaimPolicy {
 struct ReviewedPartition {
     partition: Arc<Partition>,
     policy: ClaimPolicy,
-    /// The high watermark before the claims were collected. A reader that has begun since needs nothing below it.
+    /// The high watermark before the claims were collected. A reader that has begun since needs
+    /// nothing below it.
     high_watermark: Offset,
 }
 
@@ -102,7 +108,8 @@ struct TrimOutcome {
 }
 
 impl ClaimCollector {
-    /// Creates a collector of claims (the offsets that readers still need) that has reviewed no partition yet.
+    /// Creates a collector of claims (the offsets that readers still need) that has reviewed no
+    /// partition yet.
     pub(crate) fn new(
         replicas: Arc<Replicas>,
         delays: Arc<Delays>,
@@ -133,7 +140,9 @@ impl ClaimCollector {
         self.review_scheduled.notify_one();
     }
 
-    /// The offset below which retention may delete now. No delayed record waits below it, and no AMQP queue or MQTT session needed it at the last review. A review asks all readers which offsets they have not finished (their claims).
+    /// The offset below which retention may delete now. No delayed record waits below it, and no
+    /// AMQP queue or MQTT session needed it at the last review. A review asks all readers which
+    /// offsets they have not finished (their claims).
     ///
     /// If this limit holds retention back, schedules another review.
     pub(crate) fn retention_limit(
@@ -171,7 +180,8 @@ impl ClaimCollector {
         Ok(limit)
     }
 
-    /// For each partition of a topic, the first offset that a reader other than its AMQP queue still needs, such as a consumer group. Leaves out partitions that no such reader needs.
+    /// For each partition of a topic, the first offset that a reader other than its AMQP queue
+    /// still needs, such as a consumer group. Leaves out partitions that no such reader needs.
     ///
     /// Returns `None` unless all group and share coordinators have responded.
     pub async fn first_needed_by_others(&self, topic: &TopicImage) -> Option<Vec<(i32, Offset)>> {
@@ -211,7 +221,9 @@ impl ClaimCollector {
         self.last_reviews.lock().retain(|(id, _), _| *id != topic);
     }
 
-    /// Reviews the partitions that are due, in batches, until the task is aborted. A review asks all readers (groups, queues and MQTT sessions) for their progress, and deletes the records that none needs any more.
+    /// Reviews the partitions that are due, in batches, until the task is aborted. A review asks
+    /// all readers (groups, queues and MQTT sessions) for their progress, and deletes the records
+    /// that none needs any more.
     pub(crate) async fn run(self: Arc<ClaimCollector>) {
         loop {
             let next_due = self.scheduled_reviews.lock().values().min().copied();
@@ -232,12 +244,15 @@ impl ClaimCollector {
                 .filter_map(|(partition, _)| self.prepare_review(partition));
             let started = Deadline::after(Duration::ZERO);
             self.review_partitions(candidates.collect()).await;
-            // A review reads the progress of all readers. So the pause grows with its duration, which limits its share of the time.
+            // A review reads the progress of all readers. So the pause grows with its duration,
+            // which limits its share of the time.
             sleep((4 * started.elapsed()).clamp(REVIEW_PAUSE_MIN, SHORT_RETRY_DELAY)).await;
         }
     }
 
-    /// Reviews some partitions: asks all nodes which offsets their readers still need (their claims), and deletes the rest. Schedules another review for a partition whose records are held back, or if a coordinator that matters to it has not responded.
+    /// Reviews some partitions: asks all nodes which offsets their readers still need (their
+    /// claims), and deletes the rest. Schedules another review for a partition whose records are
+    /// held back, or if a coordinator that matters to it has not responded.
     async fn review_partitions(self: &Arc<ClaimCollector>, candidates: Vec<ReviewedPartition>) {
         let with_claims = candidates
             .iter()
@@ -255,7 +270,9 @@ impl ClaimCollector {
 
         let deletions = candidates.into_iter().map(|candidate| {
             let policy = candidate.policy;
-            // Deleting is safe only if all coordinators that matter have responded. Consumer groups matter only in the topic of an AMQP queue, and stored queues only in a topic without an explicit retention.
+            // Deleting is safe only if all coordinators that matter have responded. Consumer groups
+            // matter only in the topic of an AMQP queue, and stored queues only in a topic without
+            // an explicit retention.
             let is_complete = !policy.honors_claims()
                 || ((has_all_groups || !policy.is_queue_storage)
                     && (has_all_queues || policy.has_explicit_retention)
@@ -278,7 +295,9 @@ impl ClaimCollector {
         join_all(Vec::from_iter(deletions)).await;
     }
 
-    /// Asks all live nodes for the claims on `partitions`: the offsets that each reader has not finished. Also returns the coordinator shards that the responses cover, since a missing one may have further claims.
+    /// Asks all live nodes for the claims on `partitions`: the offsets that each reader has not
+    /// finished. Also returns the coordinator shards that the responses cover, since a missing one
+    /// may have further claims.
     async fn collect_claims(
         &self,
         partitions: BTreeSet<PartitionKey>,
@@ -320,7 +339,9 @@ impl ClaimCollector {
         (claims, shards)
     }
 
-    /// Deletes the records of a partition that no reader needs. `claims` has the offsets that each reader has not finished. First moves the log start. Then has all replicas rewrite the sealed segments that have gaps of unneeded records.
+    /// Deletes the records of a partition that no reader needs. `claims` has the offsets that each
+    /// reader has not finished. First moves the log start. Then has all replicas rewrite the sealed
+    /// segments that have gaps of unneeded records.
     ///
     /// Returns when to review the partition again, if something holds records back.
     async fn delete_unneeded(
@@ -356,7 +377,8 @@ impl ClaimCollector {
 
         let mut is_done = !is_held_back;
         if let Some(gaps_end) = gaps_end {
-            // Records that consumers are working on are no reason to rewrite a segment. So free only the gaps that the previous review has seen too.
+            // Records that consumers are working on are no reason to rewrite a segment. So free
+            // only the gaps that the previous review has seen too.
             let limit = gaps_end.min(previous_review.map_or(Offset::ZERO, |previous_review| {
                 previous_review.needed_tail_start
             }));
@@ -382,12 +404,15 @@ impl ClaimCollector {
         } else {
             (2 * review.retry_delay).min(LONG_RETRY_DELAY)
         };
-        // Retention schedules further reviews of a topic that has one, so stop at the longest delay. The topic of an AMQP queue has none.
+        // Retention schedules further reviews of a topic that has one, so stop at the longest
+        // delay. The topic of an AMQP queue has none.
         (!is_done && (policy.is_queue_storage || review.retry_delay < LONG_RETRY_DELAY))
             .then_some(review.retry_delay)
     }
 
-    /// Works out which offsets of a partition stay: those that readers have not finished (`claims`), those that delayed delivery needs, and those that have not expired. Moves the log start up to the first of them, and remembers the result. Blocks on the disk.
+    /// Works out which offsets of a partition stay: those that readers have not finished
+    /// (`claims`), those that delayed delivery needs, and those that have not expired. Moves the
+    /// log start up to the first of them, and remembers the result. Blocks on the disk.
     fn trim_log_start(
         &self,
         candidate: &ReviewedPartition,
@@ -413,7 +438,8 @@ impl ClaimCollector {
         let claimed = needs::needed_offsets(&claims, &bounds);
         let first_needed = first_offset_of(&claimed).min(*high_watermark);
 
-        // The topic of an AMQP queue keeps only what is needed, so all its records count as expired.
+        // The topic of an AMQP queue keeps only what is needed, so all its records count as
+        // expired.
         let expired_below = if policy.is_queue_storage {
             *high_watermark
         } else {
@@ -426,7 +452,8 @@ impl ClaimCollector {
         let start = first_offset_of(&needed);
         let tail_start = needed.last().map_or(expired_below, |range| range.start);
 
-        // The AMQP queue asks for a review when it progresses, and other readers do not. So only those make the partition count as held back.
+        // The AMQP queue asks for a review when it progresses, and other readers do not. So only
+        // those make the partition count as held back.
         claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.amqp_queue_names.contains(name)));
         let needed_by_amqp_queue = &needs::needed_offsets(&claims, &bounds) | &unexpired;
         let is_held_back = needed != needed_by_amqp_queue;
@@ -454,7 +481,8 @@ impl ClaimCollector {
             self.replicas
                 .apply_retention(partition, &log, || Ok(start))?;
         }
-        // Consumers read the uploaded part of the log from the disk while that has it, so it has to stay complete there.
+        // Consumers read the uploaded part of the log from the disk while that has it, so it has to
+        // stay complete there.
         if let Some(remote) = partition.remote_log().filter(|remote| remote.end > 0) {
             needed.insert(Offset::ZERO..Offset(remote.end));
         }
@@ -469,9 +497,12 @@ impl ClaimCollector {
         })
     }
 
-    /// Computes the offset from which the unfinished records (claims) of each kind of reader are protected from deletion. `Offset::MAX` protects nothing. `queue` is the partition's AMQP queue.
+    /// Computes the offset from which the unfinished records (claims) of each kind of reader are
+    /// protected from deletion. `Offset::MAX` protects nothing. `queue` is the partition's AMQP
+    /// queue.
     ///
-    /// Groups are protected for the broker's default retention, and MQTT sessions for their maximum queueing time. MQTT's search for retained messages has no limit.
+    /// Groups are protected for the broker's default retention, and MQTT sessions for their maximum
+    /// queueing time. MQTT's search for retained messages has no limit.
     fn claim_bounds(
         &self,
         candidate: &ReviewedPartition,
@@ -509,7 +540,8 @@ impl ClaimCollector {
             sessions_from: Offset::MAX,
             retained_scan_from: Offset::ZERO,
         };
-        // Groups need protection only in a topic that stores an AMQP queue. Any other topic has a retention of its own.
+        // Groups need protection only in a topic that stores an AMQP queue. Any other topic has a
+        // retention of its own.
         if policy.is_queue_storage {
             let defaults = &config.topic_defaults.log;
             let by_size = defaults
@@ -556,7 +588,8 @@ impl ClaimCollector {
             .filter(|review| review.policy == policy)
     }
 
-    /// The AMQP queue on a partition's topic, unless it is a stream queue, which stores no progress.
+    /// The AMQP queue on a partition's topic, unless it is a stream queue, which stores no
+    /// progress.
     fn amqp_queue_of(&self, partition: &Partition) -> Option<Arc<Queue>> {
         let image = self.replicas.node.image();
         image
@@ -566,7 +599,9 @@ impl ClaimCollector {
             .cloned()
     }
 
-    /// Collects what decides whose unfinished records hold retention back in a partition: its AMQP queue, whether MQTT stores messages in its topic, its retention settings, and whether the disk is full.
+    /// Collects what decides whose unfinished records hold retention back in a partition: its AMQP
+    /// queue, whether MQTT stores messages in its topic, its retention settings, and whether the
+    /// disk is full.
     fn claim_policy_of(&self, partition: &Partition) -> ClaimPolicy {
         let node = &self.replicas.node;
         let image = node.image();

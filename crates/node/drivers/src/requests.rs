@@ -11,7 +11,8 @@ use records::delivery::{QueueState, StateOperation, StateOutcome};
 use records::{Offset, ProducerId};
 use serde::{Deserialize, Serialize};
 
-/// How long another node may take to respond. A node that takes longer is about to lose its partitions.
+/// How long another node may take to respond. A node that takes longer is about to lose its
+/// partitions.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a node may take if it waits for the replicas of a partition before it responds.
@@ -57,7 +58,8 @@ impl Request for AccessQueueState {
     const NAME: &'static str = "queues.state";
     type Response = Vec<StateOutcome>;
 
-    /// Tells the link between nodes what a late or repeated delivery of this request could do. The request reads or changes the stored state of share partitions.
+    /// Tells the link between nodes what a late or repeated delivery of this request could do. The
+    /// request reads or changes the stored state of share partitions.
     fn effect(&self) -> Effect {
         match self.operation {
             StateOperation::Summarize => Effect::Read,

@@ -15,7 +15,9 @@ use crate::requests::{
 use crate::transactions::{JoinTransaction, MarkerError, Transactions};
 
 impl Drivers {
-    /// Registers the handlers for the requests that nodes send each other about queues, transactions, groups, and claims (the offsets that readers still need). This node's own requests take the same way.
+    /// Registers the handlers for the requests that nodes send each other about queues,
+    /// transactions, groups, and claims (the offsets that readers still need). This node's own
+    /// requests take the same way.
     pub fn serve(self: &Arc<Drivers>) {
         self.serve_queues();
         self.serve_transactions();
@@ -50,7 +52,8 @@ impl Drivers {
         );
     }
 
-    /// Registers the handlers for other nodes' requests about queues (share partitions), and about the offsets and message counts of partitions.
+    /// Registers the handlers for other nodes' requests about queues (share partitions), and about
+    /// the offsets and message counts of partitions.
     fn serve_queues(&self) {
         let link = self.replicas.node.link();
         link.serve(&self.replicas, |replicas, request: CountMessages, _| {
@@ -90,7 +93,8 @@ impl Drivers {
         );
     }
 
-    /// Registers the handlers for other nodes' requests about transactions: finding open ones, adding partitions, and writing markers.
+    /// Registers the handlers for other nodes' requests about transactions: finding open ones,
+    /// adding partitions, and writing markers.
     fn serve_transactions(&self) {
         let link = self.replicas.node.link();
         let driver = &self.transactions;

@@ -1,9 +1,10 @@
 //! Transactions: the coordinator's state machine of `coordinators`, driven over the partitions of
 //! `__transaction_state`.
 //!
-//! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
-//! partition belongs to a transaction, before its first records are appended there. [`hanging`] aborts what a
-//! recovery has left open, and [`unclean_elections`] keeps it apart from later transactions. [`gateways`] has the calls of AMQP and STOMP.
+//! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator
+//! whether a partition belongs to a transaction, before its first records are appended there.
+//! [`hanging`] aborts what a recovery has left open, and [`unclean_elections`] keeps it apart from
+//! later transactions. [`gateways`] has the calls of AMQP and STOMP.
 
 mod admission;
 mod driver;

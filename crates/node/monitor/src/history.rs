@@ -57,7 +57,9 @@ pub struct StatsHistory {
 }
 
 impl StatsHistory {
-    /// Adds a point to the charts from `survey`, a snapshot of the cluster's statistics: the write rate, the size, and the lag of each group. Does nothing if the last point is recent. Drops what is older than an hour.
+    /// Adds a point to the charts from `survey`, a snapshot of the cluster's statistics: the write
+    /// rate, the size, and the lag of each group. Does nothing if the last point is recent. Drops
+    /// what is older than an hour.
     pub fn record(&mut self, survey: &Survey) {
         let group_count = u32::try_from(survey.groups.len()).unwrap_or(u32::MAX);
         let age = |point: &HistoryPoint| survey.taken_at.saturating_sub(point.taken_at);
@@ -98,7 +100,8 @@ impl StatsHistory {
                 f64::NAN
             });
             values.drain(..values.len().saturating_sub(self.points.len()));
-            // Forget a group that is gone, unless it may be absent only because its coordinator did not respond.
+            // Forget a group that is gone, unless it may be absent only because its coordinator did
+            // not respond.
             lag.is_some()
                 || (!survey.missing_nodes.is_empty() && values.iter().any(|value| !value.is_nan()))
         });
@@ -132,7 +135,8 @@ impl StatsHistory {
             .collect()
     }
 
-    /// Records each change of a partition's leader, and of the controller, between two versions of the metadata. Only the newest `LEADER_CHANGES_MAX` are retained.
+    /// Records each change of a partition's leader, and of the controller, between two versions of
+    /// the metadata. Only the newest `LEADER_CHANGES_MAX` are retained.
     pub fn record_leader_changes(&mut self, old: &Image, new: &Image, time_ms: i64) {
         let mut record_change = |topic_partition, from, to| {
             self.leader_changes.truncate(LEADER_CHANGES_MAX - 1);

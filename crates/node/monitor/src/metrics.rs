@@ -1,7 +1,9 @@
-//! Metrics as rows of a table. The OpenMetrics text, the dashboard and the alert rules all come from these rows.
+//! Metrics as rows of a table. The OpenMetrics text, the dashboard and the alert rules all come
+//! from these rows.
 //!
-//! A row has a function that reads its samples during a scrape, so no series is stored. A node reports the
-//! partitions that it leads and the groups that it coordinates, so a sum over all nodes counts everything once.
+//! A row has a function that reads its samples during a scrape, so no series is stored. A node
+//! reports the partitions that it leads and the groups that it coordinates, so a sum over all nodes
+//! counts everything once.
 
 mod all;
 mod exporter;
@@ -23,7 +25,8 @@ pub use self::generated::{alert_rules, dashboard};
 pub use self::row::{Metric, Samples, Scrape, ScrapeView, counter, gauge};
 
 impl Collector for Scrape {
-    /// Writes the samples of every metric that belongs to this scrape's view, which selects how detailed the series are and which names they have.
+    /// Writes the samples of every metric that belongs to this scrape's view, which selects how
+    /// detailed the series are and which names they have.
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let metrics = match self.view {
             ScrapeView::Exporter => exporter::METRICS.iter().collect(),
@@ -55,8 +58,8 @@ impl Collector for Scrape {
 }
 
 impl Scrape {
-    /// The metrics as OpenMetrics text. With many partitions, this takes too long for a thread that serves
-    /// connections.
+    /// The metrics as OpenMetrics text. With many partitions, this takes too long for a thread that
+    /// serves connections.
     pub fn render(self) -> Result<String, fmt::Error> {
         let mut registry = Registry::default();
         let mut output = String::new();

@@ -18,7 +18,8 @@ pub fn memory_bytes_max(env: &Env) -> Option<u64> {
     Some(machine_bytes.min(container_memory_bytes(env).unwrap_or(u64::MAX)))
 }
 
-/// The memory limit of this process's container or systemd unit: the lowest one of its control group and of the groups above that. `None` without a limit.
+/// The memory limit of this process's container or systemd unit: the lowest one of its control
+/// group and of the groups above that. `None` without a limit.
 #[must_use]
 pub fn container_memory_bytes(env: &Env) -> Option<u64> {
     let files = memory_limit_files(&read_kernel_file(env, "/proc/self/cgroup")?);
@@ -26,13 +27,16 @@ pub fn container_memory_bytes(env: &Env) -> Option<u64> {
         .iter()
         .filter_map(|file| read_kernel_file(env, file)?.trim().parse::<u64>().ok());
 
-    // Without a limit, version 2 of control groups says `max`, and version 1 has a number near 2^63.
+    // Without a limit, version 2 of control groups says `max`, and version 1 has a number near
+    // 2^63.
     limits.min().filter(|bytes| *bytes < 1 << 62)
 }
 
-/// The files that may have a memory limit for this process. `cgroups` is the content of `/proc/self/cgroup`, with lines such as `0::/a/b` (version 2) and `4:memory:/a/b` (version 1).
+/// The files that may have a memory limit for this process. `cgroups` is the content of
+/// `/proc/self/cgroup`, with lines such as `0::/a/b` (version 2) and `4:memory:/a/b` (version 1).
 ///
-/// A container often sees its own group at the root of the mount, whatever the line says, so the root is among them.
+/// A container often sees its own group at the root of the mount, whatever the line says, so the
+/// root is among them.
 fn memory_limit_files(cgroups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in cgroups.lines() {

@@ -1,5 +1,5 @@
-//! What only one node knows: the offsets of the partitions that it leads, the groups that it coordinates, and its
-//! disks.
+//! What only one node knows: the offsets of the partitions that it leads, the groups that it
+//! coordinates, and its disks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 pub struct GetReport;
 link::request!(GetReport, "monitor.report", Read, Background => Option<EncodedReport>);
 
-/// A [`NodeReport`] in postcard. A large one takes too long to decode on a thread that serves clients.
+/// A [`NodeReport`] in postcard. A large one takes too long to decode on a thread that serves
+/// clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct EncodedReport(bytes::Bytes);
 
@@ -28,7 +29,8 @@ impl EncodedReport {
     }
 }
 
-/// A coordinator that lacks replicas responds late. The report goes on without that group's offsets.
+/// A coordinator that lacks replicas responds late. The report goes on without that group's
+/// offsets.
 const GROUP_OFFSETS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a report waits for the offsets of all groups together.
@@ -52,7 +54,8 @@ pub struct PartitionOffsets {
     pub end: i64,
     /// The size of the segments.
     pub bytes: u64,
-    /// Whether some offsets may be no messages, but transaction markers, or aborted or delayed records.
+    /// Whether some offsets may be no messages, but transaction markers, or aborted or delayed
+    /// records.
     pub may_have_non_message_offsets: bool,
 }
 
@@ -115,7 +118,8 @@ impl PartitionOffsets {
 }
 
 impl NodeReport {
-    /// Collects the statistics of this node: its disks, the partitions that it leads and the groups that it coordinates. `None` if the process is ending.
+    /// Collects the statistics of this node: its disks, the partitions that it leads and the groups
+    /// that it coordinates. `None` if the process is ending.
     #[env::boxed]
     pub async fn collect(broker: &Arc<Broker>) -> Option<NodeReport> {
         let broker_handle = broker.clone();
@@ -138,7 +142,8 @@ impl NodeReport {
     }
 }
 
-/// Collects the space of this node's log directories, and the offsets and sizes of the partitions that it leads. The report has no groups yet.
+/// Collects the space of this node's log directories, and the offsets and sizes of the partitions
+/// that it leads. The report has no groups yet.
 fn collect_storage_report(broker: &Broker) -> NodeReport {
     let online_dirs = broker.log_dirs().online();
     let mut report = NodeReport {
@@ -188,7 +193,8 @@ fn collect_storage_report(broker: &Broker) -> NodeReport {
     report
 }
 
-/// The space and the state of a log directory. `used_bytes` starts at 0, and the caller adds its replicas.
+/// The space and the state of a log directory. `used_bytes` starts at 0, and the caller adds its
+/// replicas.
 fn disk_stats(dir: &LogDir) -> DiskStats {
     let space = dir.space().ok();
     DiskStats {
@@ -210,7 +216,9 @@ pub enum GroupDetail {
     WithSubscriptions,
 }
 
-/// Collects the groups that this node coordinates, with their positions. Also returns whether some groups or their offsets are missing because a coordinator was too slow or has failed. Only share groups have their lag filled in; that of the others needs the leaders' offsets.
+/// Collects the groups that this node coordinates, with their positions. Also returns whether some
+/// groups or their offsets are missing because a coordinator was too slow or has failed. Only share
+/// groups have their lag filled in; that of the others needs the leaders' offsets.
 #[env::boxed]
 pub async fn collect_groups(
     node: &Node,
@@ -266,7 +274,8 @@ pub async fn collect_groups(
 
 type PositionsByTopic = Vec<(Arc<str>, Vec<GroupPosition>)>;
 
-/// A group's committed offsets by topic, or for a share group the start offsets of its partitions. `None` if its coordinator fails.
+/// A group's committed offsets by topic, or for a share group the start offsets of its partitions.
+/// `None` if its coordinator fails.
 async fn group_positions(
     drivers: &Drivers,
     image: &Image,
@@ -307,7 +316,8 @@ async fn group_positions(
     Some(topics.collect())
 }
 
-/// The start offset and the lag of a share group in each of its partitions, by topic. Leaves out deleted topics, and partitions without a start offset. `None` if its coordinator fails.
+/// The start offset and the lag of a share group in each of its partitions, by topic. Leaves out
+/// deleted topics, and partitions without a start offset. `None` if its coordinator fails.
 async fn share_group_positions(
     drivers: &Drivers,
     image: &Image,

@@ -1,7 +1,7 @@
 //! Counts the requests, errors and connections of this process.
 //!
-//! Threads count Kafka requests in separate shards, so that they rarely share a cache line. All labels are static
-//! text, so clients cannot grow the tables.
+//! Threads count Kafka requests in separate shards, so that they rarely share a cache line. All
+//! labels are static text, so clients cannot grow the tables.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -30,7 +30,8 @@ thread_local! {
     static SHARD: &'static [Timings; API_SLOTS] = &TIMINGS[NEXT_SHARD.fetch_add(1, Relaxed) % SHARD_COUNT];
 }
 
-/// Counts a Kafka request. If it is timed, the caller keeps the stopwatch until the response is ready.
+/// Counts a Kafka request. If it is timed, the caller keeps the stopwatch until the response is
+/// ready.
 #[inline]
 #[must_use]
 pub fn count_request(api: ApiKey) -> Option<Stopwatch<'static>> {

@@ -1,4 +1,5 @@
-//! The statistics of the whole cluster at one time, joined from the reports of its nodes. A survey never changes.
+//! The statistics of the whole cluster at one time, joined from the reports of its nodes. A survey
+//! never changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -88,7 +89,8 @@ pub struct PartitionCounts {
 }
 
 impl PartitionCounts {
-    /// Counts one partition, under each state that it is in. One without a leader counts only as offline.
+    /// Counts one partition, under each state that it is in. One without a leader counts only as
+    /// offline.
     fn add(&mut self, partition: &PartitionImage, replication_factor: usize, min_in_sync: usize) {
         self.partitions += 1;
         if partition.leader.is_none() {
@@ -109,7 +111,9 @@ impl TopicStats {
         *self.partitions.get(usize::try_from(partition).ok()?)?
     }
 
-    /// Continues a topic's count of written records from the `previous` statistics, adding `growth` of its end offsets. Recomputes the write rate over `window`. Without a window, which means that too little time has passed, the rate stays as it was.
+    /// Continues a topic's count of written records from the `previous` statistics, adding `growth`
+    /// of its end offsets. Recomputes the write rate over `window`. Without a window, which means
+    /// that too little time has passed, the rate stays as it was.
     fn update_write_rate(&mut self, previous: &TopicStats, growth: i64, window: Option<Duration>) {
         self.records_written = previous.records_written + growth;
         (self.records_per_second, self.records_written_at_last_rate) = match window {
@@ -127,7 +131,9 @@ impl TopicStats {
 }
 
 impl Survey {
-    /// Builds a snapshot of the cluster's statistics from the reports of the live nodes, which were requested at `taken_at`. A report is `None` if its node has not responded. The write rates are computed against the `previous` snapshot.
+    /// Builds a snapshot of the cluster's statistics from the reports of the live nodes, which were
+    /// requested at `taken_at`. A report is `None` if its node has not responded. The write rates
+    /// are computed against the `previous` snapshot.
     #[must_use]
     pub fn from_reports(
         broker: &Broker,
@@ -167,7 +173,9 @@ impl Survey {
         survey
     }
 
-    /// Corrects the groups' lags, which so far are differences of offsets, in partitions where some offsets are no messages, such as transaction markers. Requests the number of messages from their leaders.
+    /// Corrects the groups' lags, which so far are differences of offsets, in partitions where some
+    /// offsets are no messages, such as transaction markers. Requests the number of messages from
+    /// their leaders.
     pub async fn count_lags_in_messages(&mut self, replicas: &Arc<broker::Replicas>) {
         let mut consumer_positions = Vec::new();
         let mut lags = Vec::new();
@@ -197,7 +205,8 @@ impl Survey {
             .into_iter()
             .zip(replicas.fetch_lags(&consumer_positions).await)
         {
-            // The count can only lower a lag: a share group has finished some of the later messages, and the log may have grown.
+            // The count can only lower a lag: a share group has finished some of the later
+            // messages, and the log may have grown.
             *lag = count.map_or(*lag, |count| count.messages.min(*lag));
         }
         for group in &mut self.groups {
@@ -210,12 +219,14 @@ impl Survey {
         }
     }
 
-    /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_dead_letters`] includes it.
+    /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_dead_letters`] includes
+    /// it.
     pub fn mark_dead_letter_topic(&mut self, id: TopicId) {
         self.topics.entry(id).or_default().open_dead_letters = Some(0);
     }
 
-    /// Counts the dead letters that are neither redriven nor discarded, for each dead-letter topic and in total. `count_open` counts them among the offsets of one partition.
+    /// Counts the dead letters that are neither redriven nor discarded, for each dead-letter topic
+    /// and in total. `count_open` counts them among the offsets of one partition.
     pub fn count_open_dead_letters(
         &mut self,
         count_open: impl Fn(TopicId, i32, Range<i64>) -> i64,
@@ -280,7 +291,8 @@ impl Survey {
             let partitions = &mut self.topics.entry(id).or_default().partitions;
             partitions.resize(topic.partitions.len(), None);
             for (partition_index, offsets) in leader_partitions {
-                // During an election, two nodes may report a partition. The report with the higher end offset wins.
+                // During an election, two nodes may report a partition. The report with the higher
+                // end offset wins.
                 let slot = usize::try_from(partition_index)
                     .ok()
                     .and_then(|index| partitions.get_mut(index));
@@ -293,7 +305,9 @@ impl Survey {
         }
     }
 
-    /// Adds a topic's partitions to the counts by state, such as offline or under-replicated, for the cluster and for each node. Also marks a dead-letter topic, so that its open dead letters are counted.
+    /// Adds a topic's partitions to the counts by state, such as offline or under-replicated, for
+    /// the cluster and for each node. Also marks a dead-letter topic, so that its open dead letters
+    /// are counted.
     fn count_partitions(&mut self, broker: &Broker, topic: &TopicImage) {
         let config = broker
             .topic(TopicRef::Id(topic.id))
@@ -325,7 +339,9 @@ impl Survey {
         }
     }
 
-    /// Sums up records and bytes for each topic and for the cluster, whose total leaves out internal topics. Computes the write rates from the growth of the end offsets since the `previous` snapshot.
+    /// Sums up records and bytes for each topic and for the cluster, whose total leaves out
+    /// internal topics. Computes the write rates from the growth of the end offsets since the
+    /// `previous` snapshot.
     fn compute_totals(&mut self, previous: &Survey) {
         let window = Some(self.taken_at.saturating_sub(previous.rates_computed_at))
             .filter(|elapsed| *elapsed >= RATE_WINDOW_MIN);
@@ -338,7 +354,8 @@ impl Survey {
         for (id, stats) in &mut self.topics {
             let previous_stats = previous.topic(*id);
             let mut growth = 0;
-            // A topic that was created since the previous snapshot has grown from offset 0. Any other partition without a previous end offset counts as not grown.
+            // A topic that was created since the previous snapshot has grown from offset 0. Any
+            // other partition without a previous end offset counts as not grown.
             let is_new_topic = previous.time_ms > 0 && previous.image.topic_by_id(*id).is_none();
             for (partition_index, offsets) in (0..).zip(&stats.partitions) {
                 let Some(offsets) = offsets else { continue };
@@ -366,7 +383,8 @@ impl Survey {
             .update_write_rate(&previous.total, total_growth, window);
     }
 
-    /// Sorts the groups by name, removes duplicates, and fills in each lag that a coordinator has not reported from the partition's high watermark. Sums up the lag of each group.
+    /// Sorts the groups by name, removes duplicates, and fills in each lag that a coordinator has
+    /// not reported from the partition's high watermark. Sums up the lag of each group.
     fn compute_lags(&mut self) {
         self.groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.groups.dedup_by(|a, b| a.name == b.name);

@@ -12,7 +12,8 @@ pub use replication::{AckError, AppendedBatches};
 use replication::{Partition, PartitionAppendError, WaiterKey, Waiters};
 use security::{Caller, Destination, RecordAuthor, SecurityGuard};
 
-/// The transaction coordinator's permission for the first records of a transaction in a partition. `None` if the transaction is already open there.
+/// The transaction coordinator's permission for the first records of a transaction in a partition.
+/// `None` if the transaction is already open there.
 pub type TransactionVerification = Option<VerificationGuard>;
 
 /// Which acknowledgement a producer wants.
@@ -26,7 +27,8 @@ pub enum Acks {
     All,
 }
 
-/// Who sends a batch, as far as its stamps (record headers that the broker vouches for) depend on that. The default checks and adds nothing.
+/// Who sends a batch, as far as its stamps (record headers that the broker vouches for) depend on
+/// that. The default checks and adds nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchSender<'a> {
     /// The user whom the stamps must name truthfully. `None` if the sender may write any stamp.
@@ -36,7 +38,8 @@ pub struct BatchSender<'a> {
 }
 
 impl<'a> BatchSender<'a> {
-    /// Describes a client that produces to a topic directly. Nothing is checked for another node, or while authorization is off.
+    /// Describes a client that produces to a topic directly. Nothing is checked for another node,
+    /// or while authorization is off.
     #[must_use]
     pub fn from_caller(guard: &SecurityGuard, caller: &'a Caller) -> BatchSender<'a> {
         if guard.is_auth_disabled() || caller.is_node() {
@@ -58,7 +61,8 @@ impl<'a> BatchSender<'a> {
     }
 }
 
-/// Appends batches that the broker has built or already checked, so their stamps (headers that the broker vouches for) are not checked again. Does not wait for the disk.
+/// Appends batches that the broker has built or already checked, so their stamps (headers that the
+/// broker vouches for) are not checked again. Does not wait for the disk.
 pub fn append(
     partition: &Arc<Partition>,
     batches: &[u8],
@@ -74,9 +78,11 @@ pub fn append(
     )
 }
 
-/// Appends a client's batches to the leader's log. On a topic with delayed delivery, first rewrites the delayed records so that consumers do not see them yet. Does not wait for the disk.
+/// Appends a client's batches to the leader's log. On a topic with delayed delivery, first rewrites
+/// the delayed records so that consumers do not see them yet. Does not wait for the disk.
 ///
-/// `verification` is the transaction coordinator's permission, which is needed if the batch begins a transaction in the partition.
+/// `verification` is the transaction coordinator's permission, which is needed if the batch begins
+/// a transaction in the partition.
 pub fn append_from_sender(
     sender: BatchSender<'_>,
     partition: &Arc<Partition>,
@@ -109,7 +115,9 @@ pub fn append_from_sender(
         .inspect(count_traffic)
 }
 
-/// Rewrites a batch so that consumers do not see its delayed records before they are due. Returns `None` if it has no delayed records. `author` is stored with them, so that ACLs can be applied to their producer.
+/// Rewrites a batch so that consumers do not see its delayed records before they are due. Returns
+/// `None` if it has no delayed records. `author` is stored with them, so that ACLs can be applied
+/// to their producer.
 #[cold]
 fn hide_delayed_records(
     partition: &Partition,
@@ -146,7 +154,8 @@ fn hide_delayed_records(
     })
 }
 
-/// Why records were not acknowledged before the client's timeout. They may still be acknowledged later.
+/// Why records were not acknowledged before the client's timeout. They may still be acknowledged
+/// later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckTimeoutCause {
     /// Fewer replicas are in sync than the topic demands.
@@ -155,7 +164,8 @@ pub enum AckTimeoutCause {
     TimedOut,
 }
 
-/// Waits until all in-sync replicas have the records below `offset`, which were appended in leader epoch `epoch`.
+/// Waits until all in-sync replicas have the records below `offset`, which were appended in leader
+/// epoch `epoch`.
 pub async fn wait_for_acks(
     partition: &Arc<Partition>,
     offset: Offset,
@@ -168,7 +178,8 @@ pub async fn wait_for_acks(
 /// Whether records were acknowledged or have failed; `None` if that is not decided yet.
 type AckOutcome = Option<Result<(), AckError>>;
 
-/// A wait until all records below an offset are acknowledged. Deregisters from the partition when dropped.
+/// A wait until all records below an offset are acknowledged. Deregisters from the partition when
+/// dropped.
 #[derive(Debug)]
 pub struct AckWait {
     partition: Arc<Partition>,
@@ -182,7 +193,8 @@ pub struct AckWait {
 }
 
 impl AckWait {
-    /// Creates a wait until the records below `offset` are stored as `acks` demands. It registers with the partition when it is first polled.
+    /// Creates a wait until the records below `offset` are stored as `acks` demands. It registers
+    /// with the partition when it is first polled.
     #[must_use]
     pub fn new(
         partition: Arc<Partition>,
@@ -190,8 +202,9 @@ impl AckWait {
         epoch: LeaderEpoch,
         acks: Acks,
     ) -> AckWait {
-        // With one replica, acks=1 and acks=all mean the same, and waiting for the high watermark wakes fewer tasks.
-        // During a reassignment, the leader's copy is not enough, because the reassignment may drop it.
+        // With one replica, acks=1 and acks=all mean the same, and waiting for the high watermark
+        // wakes fewer tasks. During a reassignment, the leader's copy is not enough, because the
+        // reassignment may drop it.
         let is_leader_enough =
             acks != Acks::All && partition.replica_count() > 1 && !partition.is_reassigning();
         AckWait {
@@ -227,7 +240,8 @@ impl AckWait {
         }
     }
 
-    /// Returns whether the records were acknowledged or have failed. While that is undecided, registers the task to be woken.
+    /// Returns whether the records were acknowledged or have failed. While that is undecided,
+    /// registers the task to be woken.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), AckError>> {
         if let Some(outcome) = self.outcome() {
             if outcome.is_ok() {
@@ -237,8 +251,8 @@ impl AckWait {
             return Poll::Ready(outcome);
         }
 
-        // Registers before it checks again: tasks are woken when the log directory fails, the topic is
-        // deleted or another broker leads.
+        // Registers before it checks again: tasks are woken when the log directory fails, the topic
+        // is deleted or another broker leads.
         self.waiter_key = self
             .waiters()
             .register(self.waiter_key, self.offset, context.waker());

@@ -39,7 +39,9 @@ pub struct MetadataApplier {
 }
 
 impl MetadataApplier {
-    /// Applies the whole metadata at startup: creates every partition of which this node has a replica according to `image`, and deletes leftover files. `stored_image` is the metadata that the node had on disk when it started.
+    /// Applies the whole metadata at startup: creates every partition of which this node has a
+    /// replica according to `image`, and deletes leftover files. `stored_image` is the metadata
+    /// that the node had on disk when it started.
     pub fn apply_initial_image(&self, image: &Image, stored_image: &Image) {
         self.remove_deleted_topics(image, stored_image);
         self.update_replication_peers(image);
@@ -71,7 +73,9 @@ impl MetadataApplier {
         self.node.applied_version.send_replace(image.version());
     }
 
-    /// Deletes the files of topics that were deleted while this node was down. Either the current metadata `image` lists the topic as deleted, or `stored_image`, from before the restart, had it and `image` does not. That a topic is merely unknown proves nothing.
+    /// Deletes the files of topics that were deleted while this node was down. Either the current
+    /// metadata `image` lists the topic as deleted, or `stored_image`, from before the restart, had
+    /// it and `image` does not. That a topic is merely unknown proves nothing.
     fn remove_deleted_topics(&self, image: &Image, stored_image: &Image) {
         let vanished_ids = stored_image
             .topics()
@@ -89,11 +93,13 @@ impl MetadataApplier {
         }
     }
 
-    /// Applies one metadata change to this node's topics, partitions and settings. `image` is the metadata after `delta`. It blocks, and changes must come in order.
+    /// Applies one metadata change to this node's topics, partitions and settings. `image` is the
+    /// metadata after `delta`. It blocks, and changes must come in order.
     pub fn apply_delta(&self, image: &Image, delta: &Delta) {
         let mut pending_switch = self.moves.pending_switch.lock();
         for topic in &delta.topics_removed {
-            // A replica that was moving between log directories has a second copy, which has to go too.
+            // A replica that was moving between log directories has a second copy, which has to go
+            // too.
             if let Some((replica, target_dir)) =
                 pending_switch.take_if(|(replica, _)| replica.id().topic_id == topic.id)
             {
@@ -127,7 +133,8 @@ impl MetadataApplier {
         }
         self.delete_replaced_files(image);
 
-        // After the partitions: a broker that is registered again must not be served in an old epoch.
+        // After the partitions: a broker that is registered again must not be served in an old
+        // epoch.
         if !delta.brokers_changed.is_empty() {
             self.update_replication_peers(image);
         }
@@ -157,7 +164,8 @@ impl MetadataApplier {
         }
     }
 
-    /// Merges the dynamic broker settings in the metadata into this node's configuration, and passes the result to the parts that cache settings.
+    /// Merges the dynamic broker settings in the metadata into this node's configuration, and
+    /// passes the result to the parts that cache settings.
     pub fn apply_broker_config(&self, image: &Image) {
         let (config, errors) = self.node.config_at_start.with_cluster_configs(image);
         for log_dir in self.replicas.log_dirs.dirs() {
@@ -183,7 +191,8 @@ impl MetadataApplier {
             .update_all(&self.node.config(), image);
     }
 
-    /// Creates this node's partitions of a topic and adds the topic to the topic table. Then notifies the observer, which runs the coordinators on top of the partitions.
+    /// Creates this node's partitions of a topic and adds the topic to the topic table. Then
+    /// notifies the observer, which runs the coordinators on top of the partitions.
     fn open_topic(&self, image: &Image, topic: &TopicImage) {
         let config = self.topic_config(image, &topic.name);
         let partitions = self.open_partitions(topic, &config, 0);
@@ -213,7 +222,8 @@ impl MetadataApplier {
         self.observer.on_topic_changed(&topic);
     }
 
-    /// Removes a deleted topic from the topic table, takes its partitions out of service, and deletes their files.
+    /// Removes a deleted topic from the topic table, takes its partitions out of service, and
+    /// deletes their files.
     fn remove_topic(&self, topic_image: &TopicImage) {
         let Some(topic) = self.replicas.topics.remove(topic_image.id) else {
             return;
@@ -251,7 +261,8 @@ impl MetadataApplier {
         self.replicas.purge_deleted_files();
     }
 
-    /// Applies the current settings to a topic and its partitions, and wakes the background work that depends on them.
+    /// Applies the current settings to a topic and its partitions, and wakes the background work
+    /// that depends on them.
     fn apply_topic_config(&self, image: &Image, topic: &Topic) {
         let Some(topic_image) = image.topic_by_id(topic.id) else {
             return;
@@ -276,7 +287,8 @@ impl MetadataApplier {
         }
     }
 
-    /// The effective settings of the topic `name`: the broker's defaults with the topic's overrides from the metadata.
+    /// The effective settings of the topic `name`: the broker's defaults with the topic's overrides
+    /// from the metadata.
     fn topic_config(&self, image: &Image, name: &str) -> TopicConfig {
         let config = self.node.config();
         let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
@@ -288,7 +300,9 @@ impl MetadataApplier {
         effective
     }
 
-    /// Reapplies a topic's settings if the metadata says that its offsets will be assigned a second time, as in a recreated topic. The logs have to know that before a new leader takes its first record.
+    /// Reapplies a topic's settings if the metadata says that its offsets will be assigned a second
+    /// time, as in a recreated topic. The logs have to know that before a new leader takes its
+    /// first record.
     fn configure_if_offsets_are_reused(&self, image: &Image, topic_image: &TopicImage) {
         let reused_at = image
             .offsets_reused_ms(&topic_image.name)
@@ -300,7 +314,8 @@ impl MetadataApplier {
         }
     }
 
-    /// Creates this node's replicas of a topic's partitions from `first_index` on. Returns for each partition whether it is here, offline or on other nodes.
+    /// Creates this node's replicas of a topic's partitions from `first_index` on. Returns for each
+    /// partition whether it is here, offline or on other nodes.
     fn open_partitions(
         &self,
         topic: &TopicImage,
@@ -316,7 +331,8 @@ impl MetadataApplier {
             .collect()
     }
 
-    /// Creates this node's replica of one partition, if it has one and its log directory is online. Does not open the log.
+    /// Creates this node's replica of one partition, if it has one and its log directory is online.
+    /// Does not open the log.
     fn open_partition(
         &self,
         topic: &TopicImage,
@@ -354,7 +370,8 @@ impl MetadataApplier {
         ReplicaLocation::Local(partition)
     }
 
-    /// Gives the replicator this node's broker epoch, and the address, epoch and state of every other broker.
+    /// Gives the replicator this node's broker epoch, and the address, epoch and state of every
+    /// other broker.
     fn update_replication_peers(&self, image: &Image) {
         let local_broker_epoch = image.broker(self.node.id).map_or(-1, |broker| broker.epoch);
         let inter_broker_listener = &self.node.config_at_start.node_listener;

@@ -44,7 +44,8 @@ pub fn start(replicas: &Arc<Replicas>) {
         .collect();
 }
 
-/// The loop of a log cleaner thread: compacts one log after the other, and backs off when none is due. Ends when the node stops.
+/// The loop of a log cleaner thread: compacts one log after the other, and backs off when none is
+/// due. Ends when the node stops.
 fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
     env::thread::lower_priority();
     while let Some(replicas) = replicas.upgrade() {
@@ -115,14 +116,16 @@ fn compaction_config(config: &BrokerConfig) -> CompactionConfig {
 }
 
 impl Replicas {
-    /// The open logs of compacted topics in one log directory, for the log cleaner to choose from. Closed logs are left out; periodic maintenance opens them from time to time.
+    /// The open logs of compacted topics in one log directory, for the log cleaner to choose from.
+    /// Closed logs are left out; periodic maintenance opens them from time to time.
     fn compaction_candidates(&self, storage: &Arc<Storage>) -> Vec<CleanerCandidate> {
         // A backup in progress still needs the records.
         if self.are_deletions_blocked() {
             return Vec::new();
         }
 
-        // While `log.retention.hold` is set, only internal topics are compacted: a restored consumer may not have reached an expired tombstone yet.
+        // While `log.retention.hold` is set, only internal topics are compacted: a restored
+        // consumer may not have reached an expired tombstone yet.
         let topics = self.topics.topics();
         let is_retention_on_hold = self.node.config().remote.holds_retention;
         let compacted_topics = topics.iter().filter(|topic| {

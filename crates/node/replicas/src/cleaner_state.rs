@@ -28,7 +28,8 @@ pub(crate) struct CleanerState {
 }
 
 impl Cleaners {
-    /// Loads the log cleaner's state for each log directory. No thread runs until [`crate::cleaner::start`].
+    /// Loads the log cleaner's state for each log directory. No thread runs until
+    /// [`crate::cleaner::start`].
     pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
         let state = CleanerState {
             cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),

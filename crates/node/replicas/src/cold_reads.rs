@@ -1,7 +1,8 @@
 //! Reads from disk, on threads of their own.
 //!
-//! A connection's worker only reads what is in memory. Everything else is read by a thread that may wait
-//! for the disk. The number of these threads is limited; further reads wait in a queue, without a thread.
+//! A connection's worker only reads what is in memory. Everything else is read by a thread that may
+//! wait for the disk. The number of these threads is limited; further reads wait in a queue,
+//! without a thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +30,8 @@ struct RunningReads {
 }
 
 impl RunningReads {
-    /// Runs the disk read `work`, and lists its start time meanwhile, so that a read that hangs can be noticed.
+    /// Runs the disk read `work`, and lists its start time meanwhile, so that a read that hangs can
+    /// be noticed.
     fn track<T>(&self, work: impl FnOnce() -> T) -> T {
         let mut start_times = self.start_times.lock();
         let read_id = start_times
@@ -58,7 +60,8 @@ impl ColdReads {
         }
     }
 
-    /// How long the oldest read has been running. A bad sector can hang one read while the rest of the disk responds.
+    /// How long the oldest read has been running. A bad sector can hang one read while the rest of
+    /// the disk responds.
     #[must_use]
     pub fn oldest_read_duration(&self) -> Duration {
         let oldest = self.running.start_times.lock().values().next().copied();
@@ -66,7 +69,9 @@ impl ColdReads {
             self.running.clock.monotonic().saturating_sub(start_time)
         })
     }
-    /// Runs `work`, which may wait for the disk, on a blocking thread. Queues while `COLD_READS_MAX` others are running. Work that has started continues if the future is dropped, and counts towards the limit until it ends.
+    /// Runs `work`, which may wait for the disk, on a blocking thread. Queues while
+    /// `COLD_READS_MAX` others are running. Work that has started continues if the future is
+    /// dropped, and counts towards the limit until it ends.
     pub fn run<T, W>(&self, work: W) -> impl Future<Output = io::Result<T>> + Send + use<T, W>
     where
         T: Send + 'static,

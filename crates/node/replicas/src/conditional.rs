@@ -37,7 +37,8 @@ pub enum ConditionalAppendError {
 }
 
 impl Replicas {
-    /// Appends `batch` unless `conflicts` is true for a record at or after `from`; the error then has the last such record. The check and the append are atomic. Does not wait for the sync.
+    /// Appends `batch` unless `conflicts` is true for a record at or after `from`; the error then
+    /// has the last such record. The check and the append are atomic. Does not wait for the sync.
     pub async fn append_unless_conflict(
         &self,
         partition: Arc<Partition>,
@@ -59,7 +60,8 @@ impl Replicas {
                 )
             })
         });
-        // The task fails only if its thread does, as at a shutdown. `NotLeader` makes the client retry.
+        // The task fails only if its thread does, as at a shutdown. `NotLeader` makes the client
+        // retry.
         append_task
             .await
             .unwrap_or(Err(ConditionalAppendError::Rejected(
@@ -67,7 +69,9 @@ impl Replicas {
             )))
     }
 
-    /// Appends those records of an uncompressed `batch` that the log does not have yet. A record is a duplicate if one at or after `from` has the same `identity`. Returns the offset that has to be acknowledged for all of them to be stored.
+    /// Appends those records of an uncompressed `batch` that the log does not have yet. A record is
+    /// a duplicate if one at or after `from` has the same `identity`. Returns the offset that has
+    /// to be acknowledged for all of them to be stored.
     pub async fn append_missing(
         &self,
         partition: Arc<Partition>,
@@ -90,7 +94,8 @@ impl Replicas {
                         last_duplicate = Some(entry);
                     }
                 })?;
-                // The log has all records. `Conflict` only ends the attempt, and becomes a success below.
+                // The log has all records. `Conflict` only ends the attempt, and becomes a success
+                // below.
                 if let Some(entry) = last_duplicate.filter(|_| missing_identities.is_empty()) {
                     return Err(ConditionalAppendError::Conflict(entry));
                 }
@@ -125,7 +130,9 @@ impl Replicas {
     }
 }
 
-/// Appends a batch that depends on the log's content, by optimistic concurrency. `build_batch` inspects the offsets from `from` to the log end, and returns the batch. If another producer appends meanwhile, it is called again with only the new offsets.
+/// Appends a batch that depends on the log's content, by optimistic concurrency. `build_batch`
+/// inspects the offsets from `from` to the log end, and returns the batch. If another producer
+/// appends meanwhile, it is called again with only the new offsets.
 fn check_and_append(
     partition: &Arc<Partition>,
     mut from: Offset,
@@ -159,7 +166,8 @@ fn check_and_append(
     ))
 }
 
-/// Calls `visit` with each record at these offsets in order, whether it is acknowledged or not. Skips transaction markers.
+/// Calls `visit` with each record at these offsets in order, whether it is acknowledged or not.
+/// Skips transaction markers.
 fn for_each_record(
     log: &Log,
     offsets: Range<Offset>,

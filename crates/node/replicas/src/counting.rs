@@ -1,7 +1,9 @@
-//! Counts the messages that a consumer would get from a partition. Every lag and backlog of offsets takes its count from here.
+//! Counts the messages that a consumer would get from a partition. Every lag and backlog of offsets
+//! takes its count from here.
 //!
-//! Markers, aborted records and hidden records have offsets too. A log that can have those is read as a consumer reads it, and the leader
-//! remembers the counts. One request reads a limited amount, so the count of a long backlog becomes exact over several requests.
+//! Markers, aborted records and hidden records have offsets too. A log that can have those is read
+//! as a consumer reads it, and the leader remembers the counts. One request reads a limited amount,
+//! so the count of a long backlog becomes exact over several requests.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +22,8 @@ use crate::topic_table::TopicRef;
 
 /// The bytes of the log that one request may read.
 pub const COUNTING_BYTES_MAX: usize = 16 << 20;
-/// The most bytes in one span, which is a range of offsets with a cached message count. So a later count from inside it reads little.
+/// The most bytes in one span, which is a range of offsets with a cached message count. So a later
+/// count from inside it reads little.
 const SPAN_BYTES: usize = 1 << 20;
 /// What a read costs at least, also if it finds no message.
 const READ_COST_BYTES_MIN: usize = 64 << 10;
@@ -59,7 +62,9 @@ pub fn may_have_non_message_offsets(partition: &Partition) -> bool {
 }
 
 impl Replicas {
-    /// Fetches the lag of each consumer position, in messages, from the leader of its partition. The results are in order. A lag is `None` if the partition has no leader, or that does not respond.
+    /// Fetches the lag of each consumer position, in messages, from the leader of its partition.
+    /// The results are in order. A lag is `None` if the partition has no leader, or that does not
+    /// respond.
     #[env::boxed]
     pub async fn fetch_lags(
         self: &Arc<Replicas>,
@@ -97,7 +102,9 @@ impl Replicas {
         lags
     }
 
-    /// Handles a [`CountMessages`] request: counts the messages from each position to the high watermark. A count is `None` if this node does not lead the partition. All partitions share one limit on the bytes to read.
+    /// Handles a [`CountMessages`] request: counts the messages from each position to the high
+    /// watermark. A count is `None` if this node does not lead the partition. All partitions share
+    /// one limit on the bytes to read.
     #[env::boxed]
     pub async fn handle_count_messages(
         self: Arc<Replicas>,
@@ -131,9 +138,13 @@ impl Replicas {
         counts
     }
 
-    /// Counts the messages that a consumer would get at `offsets` of a partition that this node leads. Transaction markers, aborted records and records that wait for a delay are no messages.
+    /// Counts the messages that a consumer would get at `offsets` of a partition that this node
+    /// leads. Transaction markers, aborted records and records that wait for a delay are no
+    /// messages.
     ///
-    /// Reads at most `bytes_left`, and nothing from tiered storage. Offsets that were not read count as messages, and so can records that compaction has removed. The count is then not exact.
+    /// Reads at most `bytes_left`, and nothing from tiered storage. Offsets that were not read
+    /// count as messages, and so can records that compaction has removed. The count is then not
+    /// exact.
     #[env::boxed]
     pub async fn count_messages(
         &self,
@@ -170,9 +181,12 @@ impl Replicas {
         }
     }
 
-    /// Counts the messages from `offsets.start` up to some later offset, and caches the result on the leader as a span. Uses a cached span if there is one. Subtracts what it reads from `bytes_left`.
+    /// Counts the messages from `offsets.start` up to some later offset, and caches the result on
+    /// the leader as a span. Uses a cached span if there is one. Subtracts what it reads from
+    /// `bytes_left`.
     ///
-    /// Returns `None` if it makes no progress: behind an open transaction, after a failure, or without bytes left.
+    /// Returns `None` if it makes no progress: behind an open transaction, after a failure, or
+    /// without bytes left.
     async fn count_span(
         &self,
         partition: &Arc<Partition>,

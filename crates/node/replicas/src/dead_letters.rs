@@ -15,13 +15,14 @@ use crate::topics::CreateTopic;
 /// The setting with which a topic accepts dead letters.
 const DEAD_LETTER_ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
 
-/// `max.message.bytes` of a dead-letter topic that is created because it is required: twice the largest message that a front end with
-/// leases accepts.
+/// `max.message.bytes` of a dead-letter topic that is created because it is required: twice the
+/// largest message that a front end with leases accepts.
 const DEAD_LETTER_BYTES_MAX: usize = 8 << 20;
 
 type DeadLetterError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Checks that the topic `name` may be used as a dead-letter topic, and fails with the reason if not. A missing topic passes, because it can still be created.
+/// Checks that the topic `name` may be used as a dead-letter topic, and fails with the reason if
+/// not. A missing topic passes, because it can still be created.
 pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     let config = node.config();
     let prefix = &config.dead_letter_topic_prefix;
@@ -42,7 +43,8 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
             .is_some_and(|value| value == "true")
     };
 
-    // An exclusive or AMQP-only queue is rejected, because the user who declared it may lack the permission to read the dead letters.
+    // An exclusive or AMQP-only queue is rejected, because the user who declared it may lack the
+    // permission to read the dead letters.
     let queue = image.topology().queue_of(topic.id);
     if queue.is_some_and(|queue| queue.declaration.owner.is_some() || is_enabled(config::AMQP_ONLY))
     {
@@ -58,7 +60,8 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// How many offsets before the end a writer searches for the dead letters that an earlier leader of their queue has written.
+/// How many offsets before the end a writer searches for the dead letters that an earlier leader of
+/// their queue has written.
 const DUPLICATE_SEARCH_OFFSETS: i64 = 100_000;
 
 /// Where in a partition an earlier attempt may already have written some of the dead letters.
@@ -100,7 +103,8 @@ pub enum DeadLetterTopicCreation {
 }
 
 impl Replicas {
-    /// Returns the topic `name` if it accepts dead letters. Creates a missing one as `creation` says.
+    /// Returns the topic `name` if it accepts dead letters. Creates a missing one as `creation`
+    /// says.
     #[env::boxed]
     pub async fn dead_letter_topic(
         &self,
@@ -144,7 +148,9 @@ impl Replicas {
         }
     }
 
-    /// Fetches the high watermark of a partition of a dead-letter topic from its leader. Dead letters that are written after this call get at least that offset, so a retry can search for duplicates from there.
+    /// Fetches the high watermark of a partition of a dead-letter topic from its leader. Dead
+    /// letters that are written after this call get at least that offset, so a retry can search for
+    /// duplicates from there.
     #[env::boxed]
     pub async fn dead_letter_end_offset(
         &self,
@@ -167,7 +173,9 @@ impl Replicas {
             .await??)
     }
 
-    /// Has the leader of a dead-letter partition append those dead letters of `batch` that it does not have yet, and waits for all in-sync replicas. `duplicate_search` says where an earlier attempt may have written some of them.
+    /// Has the leader of a dead-letter partition append those dead letters of `batch` that it does
+    /// not have yet, and waits for all in-sync replicas. `duplicate_search` says where an earlier
+    /// attempt may have written some of them.
     #[env::boxed]
     pub async fn write_dead_letters(
         &self,
@@ -206,7 +214,8 @@ impl Replicas {
         Ok(leader.ok_or("the partition of the dead-letter topic has no leader")?)
     }
 
-    /// Handles [`DeadLetterEndOffset`]. Returns the high watermark and not the log end: records above it may be truncated, so later dead letters can get their offsets.
+    /// Handles [`DeadLetterEndOffset`]. Returns the high watermark and not the log end: records
+    /// above it may be truncated, so later dead letters can get their offsets.
     pub(crate) fn handle_dead_letter_end_offset(
         &self,
         request: &DeadLetterEndOffset,
@@ -218,7 +227,8 @@ impl Replicas {
             .map_err(|error| error.to_string())
     }
 
-    /// Handles [`AppendDeadLetters`] on the partition's leader: appends the dead letters that an earlier attempt has not written, and waits until all in-sync replicas have the whole batch.
+    /// Handles [`AppendDeadLetters`] on the partition's leader: appends the dead letters that an
+    /// earlier attempt has not written, and waits until all in-sync replicas have the whole batch.
     pub(crate) async fn handle_append_dead_letters(
         self: Arc<Self>,
         request: AppendDeadLetters,
@@ -246,7 +256,8 @@ impl Replicas {
     }
 }
 
-/// A key that is equal for two dead letters of the same original record and group: the values of the headers that name these. The cause is left out, because a new leader has to guess it.
+/// A key that is equal for two dead letters of the same original record and group: the values of
+/// the headers that name these. The cause is left out, because a new leader has to guess it.
 fn dead_letter_identity(dead_letter: &Record<'_>) -> Vec<u8> {
     const IDENTITY_HEADERS: [&[u8]; 6] = [
         b"__dlq.errors.group",

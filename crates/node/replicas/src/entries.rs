@@ -1,6 +1,7 @@
 //! Reads single records, for protocols that do not send batches.
 //!
-//! An [`Entry`] shares the bytes of its decompressed batch. Transaction markers, aborted records and delayed records that still wait are left out.
+//! An [`Entry`] shares the bytes of its decompressed batch. Transaction markers, aborted records
+//! and delayed records that still wait are left out.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -81,7 +82,9 @@ impl RecordWindow {
             .get(self.entries.partition_point(|entry| entry.offset < offset))
     }
 
-    /// Decodes `batch`, and adds its records at or after the end of this window. Stops early when the window is full. `buffer` contains the batch, so that uncompressed records can share its memory.
+    /// Decodes `batch`, and adds its records at or after the end of this window. Stops early when
+    /// the window is full. `buffer` contains the batch, so that uncompressed records can share its
+    /// memory.
     pub fn add_batch(&mut self, batch: &Batch<'_>, buffer: &Bytes) -> Result<(), Box<dyn Error>> {
         // The checksum is verified here, because the client gets single records and never sees it.
         batch.check_crc()?;
@@ -122,7 +125,9 @@ impl RecordWindow {
 }
 
 impl Replicas {
-    /// Reads some decoded records from an offset on, for protocols that deliver single messages. Waits a while for tiered storage. Offsets below the start of the log count as a gap, and so do damaged ones that no replica can repair: most of these consumers cannot seek past them.
+    /// Reads some decoded records from an offset on, for protocols that deliver single messages.
+    /// Waits a while for tiered storage. Offsets below the start of the log count as a gap, and so
+    /// do damaged ones that no replica can repair: most of these consumers cannot seek past them.
     #[env::boxed]
     pub async fn read_entries(
         &self,
@@ -134,7 +139,8 @@ impl Replicas {
             .await
     }
 
-    /// Like [`Replicas::read_entries`], but does not wait for a download from tiered storage. For a consumer that already holds records, which must not be delayed.
+    /// Like [`Replicas::read_entries`], but does not wait for a download from tiered storage. For a
+    /// consumer that already holds records, which must not be delayed.
     #[env::boxed]
     pub async fn try_read_entries(
         &self,
@@ -146,7 +152,9 @@ impl Replicas {
             .await
     }
 
-    /// Reads some decoded records from `from` on: from memory if possible, else on a thread that may wait for the disk. Waits up to `download_timeout` for tiered storage. Skips damaged records that no replica can repair.
+    /// Reads some decoded records from `from` on: from memory if possible, else on a thread that
+    /// may wait for the disk. Waits up to `download_timeout` for tiered storage. Skips damaged
+    /// records that no replica can repair.
     async fn read_entries_with_timeout(
         &self,
         partition: &Arc<Partition>,
@@ -176,7 +184,9 @@ impl Replicas {
         }
     }
 
-    /// Examines the damage that a read at `from` has met. Returns a window without records that skips the damaged offsets if no replica can repair them, and `None` if that is not established. Fails with `Repairing` while a repair is possible.
+    /// Examines the damage that a read at `from` has met. Returns a window without records that
+    /// skips the damaged offsets if no replica can repair them, and `None` if that is not
+    /// established. Fails with `Repairing` while a repair is possible.
     async fn skip_lost_records(
         &self,
         partition: &Arc<Partition>,
@@ -185,7 +195,8 @@ impl Replicas {
         let replica = partition.clone();
         let find_damage = move || {
             let log = replica.log().ok()?;
-            // Only durable records count as damaged, and only a failed read makes their segment a suspect.
+            // Only durable records count as damaged, and only a failed read makes their segment a
+            // suspect.
             let _ = log.sync();
             let _ = log.read(from, log.log_end(), 1);
             replica
@@ -218,7 +229,9 @@ impl Replicas {
     }
 }
 
-/// Reads and decodes some records from `from` on, without transaction markers and aborted records. Offsets below the log start count as a gap. With `Wait::Never`, fails with `NotInMemory` rather than read the disk or decompress.
+/// Reads and decodes some records from `from` on, without transaction markers and aborted records.
+/// Offsets below the log start count as a gap. With `Wait::Never`, fails with `NotInMemory` rather
+/// than read the disk or decompress.
 fn read_window(
     downloads: &RemoteLogCache,
     partition: &Arc<Partition>,

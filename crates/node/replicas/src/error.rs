@@ -4,7 +4,8 @@ pub use archive::Download;
 use bucket::BucketError;
 use records::Offset;
 
-/// The pause before a failed read from the bucket is tried again. It is about as long as the cache remembers the failure.
+/// The pause before a failed read from the bucket is tried again. It is about as long as the cache
+/// remembers the failure.
 const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Why a partition cannot be used.
@@ -100,7 +101,8 @@ impl PartitionReadError {
         )
     }
 
-    /// Waits until the failed read is worth another attempt: until its download from tiered storage has ended, or else for a moment.
+    /// Waits until the failed read is worth another attempt: until its download from tiered storage
+    /// has ended, or else for a moment.
     pub async fn wait_before_retry(&self) {
         match self {
             PartitionReadError::Downloading(download) => download.clone().wait().await,

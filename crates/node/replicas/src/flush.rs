@@ -1,8 +1,9 @@
 //! Syncs relaxed topics within their `flush.ms`.
 //!
-//! One task visits each topic that has the setting once per interval, and asks the [`log::Syncer`] to sync
-//! what is not on stable storage. Without such a topic the task sleeps until a setting changes. Only then
-//! does it look at all topics, because there may be very many. The task never waits for a disk.
+//! One task visits each topic that has the setting once per interval, and asks the [`log::Syncer`]
+//! to sync what is not on stable storage. Without such a topic the task sleeps until a setting
+//! changes. Only then does it look at all topics, because there may be very many. The task never
+//! waits for a disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,7 +20,9 @@ use config::TopicConfig;
 /// The shortest interval between two visits to a topic.
 const FLUSH_MS_MIN: u64 = 10;
 
-/// How often a topic with relaxed durability has to be synced, by its `flush.ms`. `None` if it needs no timer: with `flush.ms=0`, or without relaxed durability, each record is synced before it is acknowledged.
+/// How often a topic with relaxed durability has to be synced, by its `flush.ms`. `None` if it
+/// needs no timer: with `flush.ms=0`, or without relaxed durability, each record is synced before
+/// it is acknowledged.
 pub(crate) fn flush_interval(config: &TopicConfig) -> Option<Duration> {
     let ms = config.log.flush_ms.filter(|ms| *ms > 0)?;
     let is_relaxed = config.log.durability == Durability::Relaxed;
@@ -32,7 +35,8 @@ struct FlushTimer {
     last_flush: Duration,
 }
 
-/// Syncs each topic with `flush.ms` at its interval, until the replicas are dropped. `interval_changed` signals that a topic's interval may have changed.
+/// Syncs each topic with `flush.ms` at its interval, until the replicas are dropped.
+/// `interval_changed` signals that a topic's interval may have changed.
 pub async fn run(replicas: Weak<Replicas>, interval_changed: Arc<Notify>) {
     let mut timers = BTreeMap::new();
     let mut has_changed = true;
@@ -62,7 +66,8 @@ pub async fn run(replicas: Weak<Replicas>, interval_changed: Arc<Notify>) {
     }
 }
 
-/// Rebuilds `timers` from the topics that have a flush interval. Topics that already had a timer keep the time of their last flush.
+/// Rebuilds `timers` from the topics that have a flush interval. Topics that already had a timer
+/// keep the time of their last flush.
 fn update_flush_timers(
     topics: &[Arc<Topic>],
     timers: &mut BTreeMap<TopicId, FlushTimer>,
@@ -86,7 +91,8 @@ fn update_flush_timers(
     }
 }
 
-/// Requests a sync of each topic whose `flush.ms` has passed. Returns how long until the next one is due; `None` if no topic has a timer.
+/// Requests a sync of each topic whose `flush.ms` has passed. Returns how long until the next one
+/// is due; `None` if no topic has a timer.
 fn flush_due_topics(timers: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -> Option<Duration> {
     let mut shortest_wait: Option<Duration> = None;
     for FlushTimer { topic, last_flush } in timers.values_mut() {

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-/// Requests that a replica frees the records below `limit` that are outside the `needed` offset ranges. The response says whether it will.
+/// Requests that a replica frees the records below `limit` that are outside the `needed` offset
+/// ranges. The response says whether it will.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FreeRecords {
     pub topic: TopicId,
@@ -19,7 +20,8 @@ pub(crate) struct FreeRecords {
 
 link::request!(FreeRecords, "replicas.free", Conditional, Background => bool);
 
-/// The newest request for each replica, until the background task takes it. The lock is held for a look-up.
+/// The newest request for each replica, until the background task takes it. The lock is held for a
+/// look-up.
 #[derive(Debug, Default)]
 pub(crate) struct FreeingQueue {
     pub requests: Mutex<BTreeMap<(TopicId, i32), FreeRecords>>,

@@ -1,7 +1,7 @@
 //! Frees the records that no reader needs from the middle of logs, on all replicas.
 //!
-//! The leader decides, and tells its followers. Nothing of that is stored: a replica that misses a request only keeps more, and the leader
-//! asks it again.
+//! The leader decides, and tells its followers. Nothing of that is stored: a replica that misses a
+//! request only keeps more, and the leader asks it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,9 @@ use crate::topic_table::TopicRef;
 const FREE_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Requests that the in-sync replicas of a partition remove the records below `limit` that are not `needed`, also from the middle of their logs. Returns whether all assigned replicas are in sync and have accepted.
+    /// Requests that the in-sync replicas of a partition remove the records below `limit` that are
+    /// not `needed`, also from the middle of their logs. Returns whether all assigned replicas are
+    /// in sync and have accepted.
     pub async fn free_records_on_replicas(
         &self,
         partition: &Partition,
@@ -57,7 +59,9 @@ impl Replicas {
                 .all(|response| response.unwrap_or(false))
     }
 
-    /// Handles a leader's [`FreeRecords`] request by queueing it for the background task, in place of an older one for that partition. Returns false if the request does not match this node's replica.
+    /// Handles a leader's [`FreeRecords`] request by queueing it for the background task, in place
+    /// of an older one for that partition. Returns false if the request does not match this node's
+    /// replica.
     pub(crate) fn handle_free_records(&self, request: FreeRecords) -> bool {
         let is_accepted = self.replica_to_free(&request).is_some();
         if is_accepted {
@@ -70,7 +74,8 @@ impl Replicas {
         is_accepted
     }
 
-    /// The replica that a request names, if it has the request's leader epoch and has committed the records below the limit. Its records are then those that the leader has judged.
+    /// The replica that a request names, if it has the request's leader epoch and has committed the
+    /// records below the limit. Its records are then those that the leader has judged.
     fn replica_to_free(&self, request: &FreeRecords) -> Option<Arc<Partition>> {
         let replica = self
             .topics
@@ -80,7 +85,8 @@ impl Replicas {
         (is_current && replica.high_watermark().0 >= request.limit).then_some(replica)
     }
 
-    /// Carries out the queued requests to remove records that no consumer needs, one by one. Runs until the task is aborted.
+    /// Carries out the queued requests to remove records that no consumer needs, one by one. Runs
+    /// until the task is aborted.
     pub async fn run_free_requests(self: Arc<Replicas>) {
         loop {
             self.free_requests.has_requests.notified().await;
@@ -92,7 +98,9 @@ impl Replicas {
         }
     }
 
-    /// Removes the records below the request's limit that are outside its needed ranges from the local replica, at the log cleaner's rate. Only logs a failure, because the replica then merely keeps more. It blocks.
+    /// Removes the records below the request's limit that are outside its needed ranges from the
+    /// local replica, at the log cleaner's rate. Only logs a failure, because the replica then
+    /// merely keeps more. It blocks.
     fn free_records(&self, request: &FreeRecords) {
         let Some(replica) = self.replica_to_free(request) else {
             return;

@@ -1,13 +1,13 @@
 //! Measures free disk space every second.
 //!
 //! [`LogDir`] rejects producers when only the reserve is left, and accepts them again when a
-//! measurement finds enough space. While a disk is full, log maintenance runs more often, so that expired and
-//! deleted segments leave the disk soon. When the disk becomes full, maintenance also opens all compacted
-//! logs once, so that the cleaner considers them.
+//! measurement finds enough space. While a disk is full, log maintenance runs more often, so that
+//! expired and deleted segments leave the disk soon. When the disk becomes full, maintenance also
+//! opens all compacted logs once, so that the cleaner considers them.
 //!
-//! This file's loop does two more things that have to happen within about a second. It retries syncs
-//! that failed for lack of space or file descriptors ([`log::Syncer::retry_blocked_syncs`]), and it proves
-//! the last entry of an idle journal ([`LogDir::write_proof_if_due`]).
+//! This file's loop does two more things that have to happen within about a second. It retries
+//! syncs that failed for lack of space or file descriptors ([`log::Syncer::retry_blocked_syncs`]),
+//! and it proves the last entry of an idle journal ([`LogDir::write_proof_if_due`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,9 @@ const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// On a full disk, log maintenance runs once per this many measurements.
 const MEASUREMENTS_PER_MAINTENANCE: u32 = 10;
 
-/// Measures the free space of all log directories every second. While one is full, requests retention and compaction early, and lets the coordinators retry loading their partitions. Also retries syncs that have failed for lack of space. Runs until the task is aborted.
+/// Measures the free space of all log directories every second. While one is full, requests
+/// retention and compaction early, and lets the coordinators retry loading their partitions. Also
+/// retries syncs that have failed for lack of space. Runs until the task is aborted.
 pub async fn monitor_disk_space(
     replicas: Arc<Replicas>,
     maintenance: Arc<MaintenanceRequests>,
@@ -49,7 +51,8 @@ pub async fn monitor_disk_space(
 
         if online_dirs.iter().any(|storage| storage.dir.is_full()) {
             if full_measurements.is_multiple_of(MEASUREMENTS_PER_MAINTENANCE) {
-                // Opening all compacted logs for the cleaner is done only when the disk has just filled up.
+                // Opening all compacted logs for the cleaner is done only when the disk has just
+                // filled up.
                 let closed_logs = if full_measurements == 0 {
                     ClosedLogs::OpenAll
                 } else {
@@ -66,7 +69,9 @@ pub async fn monitor_disk_space(
     }
 }
 
-/// Appends an entry to the idle journal of a log directory in the background, if that is due. That entry proves that the one before it was written completely, so that later damage to it is not mistaken for a torn write.
+/// Appends an entry to the idle journal of a log directory in the background, if that is due. That
+/// entry proves that the one before it was written completely, so that later damage to it is not
+/// mistaken for a torn write.
 fn prove_journal_if_due(dir: &Arc<LogDir>) {
     if !dir.is_proof_missing() {
         return;

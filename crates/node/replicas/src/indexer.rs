@@ -1,8 +1,8 @@
 //! The thread that keeps the indexes of keys up to date, on leaders and followers alike.
 //!
-//! It looks only at open logs, so an idle partition costs nothing. The start and [`crate::upkeep`] open a closed
-//! log whose index is due. The thread yields to all other work ([`crate::throttle`]); a search scans what it has not
-//! reached yet.
+//! It looks only at open logs, so an idle partition costs nothing. The start and [`crate::upkeep`]
+//! open a closed log whose index is due. The thread yields to all other work ([`crate::throttle`]);
+//! a search scans what it has not reached yet.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -58,7 +58,8 @@ pub(crate) fn needs_key_indexing(partition: &Partition) -> bool {
         .needs_key_indexing(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
-/// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses between two passes unless a log has more to do.
+/// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses
+/// between two passes unless a log has more to do.
 fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
     env::thread::lower_priority();
     let mut pause = INDEXING_INTERVAL;

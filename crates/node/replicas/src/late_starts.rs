@@ -1,7 +1,9 @@
-//! Finds followers that lack the oldest records of their leader, and has them copy the partition from scratch.
+//! Finds followers that lack the oldest records of their leader, and has them copy the partition
+//! from scratch.
 //!
-//! Such a follower is not in sync: once it led, readers would miss those records. Only a leader moves the log start. But
-//! earlier releases let each replica apply its own retention, and a leader can die before all followers have heard of a deletion.
+//! Such a follower is not in sync: once it led, readers would miss those records. Only a leader
+//! moves the log start. But earlier releases let each replica apply its own retention, and a leader
+//! can die before all followers have heard of a deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +19,14 @@ use crate::replicas::Replicas;
 /// The longest pause between two checks of the followers.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-/// The pause between two checks while a follower waits to join an in-sync set, or is known to lack records.
+/// The pause between two checks while a follower waits to join an in-sync set, or is known to lack
+/// records.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(300);
 
-/// Checks periodically for followers whose log starts later than the leader's, so that they lack records which are still retained. Keeps them out of the in-sync set, and has them copy the partition from scratch if that lasts for `replica.lag.time.max.ms`. Runs until the task is aborted. Sleeps while the cluster has only this node.
+/// Checks periodically for followers whose log starts later than the leader's, so that they lack
+/// records which are still retained. Keeps them out of the in-sync set, and has them copy the
+/// partition from scratch if that lasts for `replica.lag.time.max.ms`. Runs until the task is
+/// aborted. Sleeps while the cluster has only this node.
 pub async fn run(replicas: Arc<Replicas>) {
     let node = &replicas.node;
     let mut first_seen = BTreeMap::new();
@@ -32,7 +38,8 @@ pub async fn run(replicas: Arc<Replicas>) {
             .wait_for(|_| !node.quorum.is_alone())
             .await
             .map(drop);
-        // The grace period lets the new leader of a queue's topic repeat the deletions that its predecessor has made, after which the follower no longer starts later.
+        // The grace period lets the new leader of a queue's topic repeat the deletions that its
+        // predecessor has made, after which the follower no longer starts later.
         let grace_period = Duration::from_millis(node.config().replica_lag_time_max_ms);
         env::clock::timeout(
             CHECK_INTERVAL_MAX.min(grace_period / 2),
@@ -72,7 +79,8 @@ pub async fn run(replicas: Arc<Replicas>) {
                             .await;
                         seen_at = now;
                     } else if is_due && !lacks_records {
-                        // The follower lacks no retained records, so put off the next check by one retention interval.
+                        // The follower lacks no retained records, so put off the next check by one
+                        // retention interval.
                         seen_at = now
                             + Duration::from_millis(node.config().log_retention_check_interval_ms);
                     }
@@ -85,7 +93,8 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Whether a follower whose log begins at `follower_start` lacks records that the topic still retains. False during a reassignment, or if the leader's log cannot be read.
+    /// Whether a follower whose log begins at `follower_start` lacks records that the topic still
+    /// retains. False during a reassignment, or if the leader's log cannot be read.
     async fn lacks_retained_records(
         &self,
         partition: &Arc<Partition>,
@@ -101,7 +110,9 @@ impl Replicas {
             )
     }
 
-    /// Whether the in-sync set can do without `follower`: enough others remain for `min.insync.replicas`, and for a second copy of the newer records. It is also enough that all other replicas are in sync.
+    /// Whether the in-sync set can do without `follower`: enough others remain for
+    /// `min.insync.replicas`, and for a second copy of the newer records. It is also enough that
+    /// all other replicas are in sync.
     fn can_remove_from_isr(&self, partition: &Partition, follower: NodeId) -> bool {
         let image = self.node.image();
         let id = partition.id();
@@ -122,7 +133,9 @@ impl Replicas {
             })
     }
 
-    /// Reports the replica of the follower `node`, whose log begins too late at `start`, to the controller as damaged, so that it copies the partition from scratch. First verifies that this node's replica is intact, because the follower will delete its own.
+    /// Reports the replica of the follower `node`, whose log begins too late at `start`, to the
+    /// controller as damaged, so that it copies the partition from scratch. First verifies that
+    /// this node's replica is intact, because the follower will delete its own.
     async fn request_follower_rebuild(
         self: &Arc<Self>,
         partition: &Partition,
@@ -167,7 +180,8 @@ impl Replicas {
     }
 }
 
-/// Whether the leader has a record below `start` on its disk that retention would keep, if it could delete single records instead of segments.
+/// Whether the leader has a record below `start` on its disk that retention would keep, if it could
+/// delete single records instead of segments.
 fn retains_records_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError> {
     // Tiered storage has all records below `start`, so no replica needs them on its disk.
     if leader
@@ -179,7 +193,8 @@ fn retains_records_below(leader: &Arc<Partition>, start: Offset) -> Result<bool,
 
     let log = leader.log()?;
     let (retention_ms, retention_bytes) = leader.config().local_retention();
-    // The leader has no cheap way to the size from `start` on, so it counts all records as equally large, and allows for an error by a factor of two.
+    // The leader has no cheap way to the size from `start` on, so it counts all records as equally
+    // large, and allows for an error by a factor of two.
     let records_from = |from: Offset| u128::try_from(log.log_end() - from).unwrap_or(0);
     let bytes_from_start =
         u128::from(log.size_bytes()) * records_from(start) / records_from(log.log_start()).max(1);

@@ -1,7 +1,9 @@
-//! The partitions of one node: applying metadata, appending, reading, memory, retention, compaction and repair.
+//! The partitions of one node: applying metadata, appending, reading, memory, retention, compaction
+//! and repair.
 //!
-//! [`Node`] has the settings and the metadata, and [`Replicas`] the partitions. The other parts work in the
-//! background, and hold handles to these two. The layer above takes part only as an [`Observer`].
+//! [`Node`] has the settings and the metadata, and [`Replicas`] the partitions. The other parts
+//! work in the background, and hold handles to these two. The layer above takes part only as an
+//! [`Observer`].
 
 pub mod append;
 pub mod apply;

@@ -1,14 +1,14 @@
 //! The log directories of this node: which of them work, and which partition is in which.
 //!
-//! A directory is identified by the id in its `meta.properties`, wherever it is mounted. The metadata
-//! lists the directories of this node. The first is its *home*, and partitions outside it are recorded
-//! with the id of their directory. So a partition whose directory is missing is offline, and is never
-//! created again in another directory. If the path of a known directory is empty, its disk is probably
-//! not mounted. Such a path is left alone until an operator creates the file [`log::REPLACES_LOST`]
-//! there.
+//! A directory is identified by the id in its `meta.properties`, wherever it is mounted. The
+//! metadata lists the directories of this node. The first is its *home*, and partitions outside it
+//! are recorded with the id of their directory. So a partition whose directory is missing is
+//! offline, and is never created again in another directory. If the path of a known directory is
+//! empty, its disk is probably not mounted. Such a path is left alone until an operator creates the
+//! file [`log::REPLACES_LOST`] there.
 //!
-//! The node starts without directories that cannot be read, as long as the metadata and at least one
-//! log directory can be. A directory that fails later is fenced by its [`LogDir`]. After that,
+//! The node starts without directories that cannot be read, as long as the metadata and at least
+//! one log directory can be. A directory that fails later is fenced by its [`LogDir`]. After that,
 //! [`LogDirs::directory_loads`] no longer offers it to new partitions.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,8 @@ pub const METADATA_DIR: &str = "__cluster_metadata";
 #[derive(Debug)]
 pub struct LogDirs {
     node: NodeId,
-    /// The id of the default directory, which has every partition for which the metadata names no other.
+    /// The id of the default directory, which has every partition for which the metadata names no
+    /// other.
     home_id: Uuid,
     /// The id of the directory with the metadata.
     metadata_dir_id: Uuid,
@@ -57,7 +58,8 @@ pub enum ReplicaHealth {
 
 /// The directories of a node, for the metadata.
 pub(crate) struct NodeDirectories {
-    /// All of them, the home (default) directory first, with missing ones that may still have partitions.
+    /// All of them, the home (default) directory first, with missing ones that may still have
+    /// partitions.
     pub(crate) all: Vec<Directory>,
     /// Directories that start empty because an operator replaced a lost disk.
     pub(crate) replaced: Vec<Uuid>,
@@ -80,7 +82,8 @@ impl InspectedDir {
     }
 }
 
-/// The configured log directories before any is opened, with a claim (a lock against other processes) on the one that has the metadata.
+/// The configured log directories before any is opened, with a claim (a lock against other
+/// processes) on the one that has the metadata.
 pub struct ClaimedLogDirs {
     inspected: Vec<InspectedDir>,
     metadata_dir: PathBuf,
@@ -88,7 +91,9 @@ pub struct ClaimedLogDirs {
 }
 
 impl ClaimedLogDirs {
-    /// Reads the identity of each directory in `log.dirs`, checks that all belong to this node and cluster, and locks the one with the metadata. Fails for a mistake in the configuration, but not for a directory that is merely unreadable.
+    /// Reads the identity of each directory in `log.dirs`, checks that all belong to this node and
+    /// cluster, and locks the one with the metadata. Fails for a mistake in the configuration, but
+    /// not for a directory that is merely unreadable.
     pub fn inspect_and_claim(
         env: &Env,
         config: &BrokerConfig,
@@ -132,7 +137,8 @@ impl ClaimedLogDirs {
             return Err(error.into());
         }
 
-        // Starting with empty metadata would ignore the partitions of a directory that is already in use.
+        // Starting with empty metadata would ignore the partitions of a directory that is already
+        // in use.
         if !disk.exists(&metadata_dir.join(METADATA_DIR)) {
             let other_dirs = inspected.iter().filter(|dir| dir.path != metadata_dir);
             let mut used_dirs = other_dirs.filter(|dir| dir.id().is_some());
@@ -164,9 +170,13 @@ impl ClaimedLogDirs {
         &self.claim.identity.cluster_id
     }
 
-    /// Opens the log directories at startup. One that cannot be opened is listed as offline, as is a known one whose path is empty, because its disk is probably not mounted. Fails if none opens, or if one belongs to somebody else. Also returns the node's new list of directories, for the metadata.
+    /// Opens the log directories at startup. One that cannot be opened is listed as offline, as is
+    /// a known one whose path is empty, because its disk is probably not mounted. Fails if none
+    /// opens, or if one belongs to somebody else. Also returns the node's new list of directories,
+    /// for the metadata.
     ///
-    /// `loss` is what the node has lost since its last run. If that is everything, no directory counts as missing.
+    /// `loss` is what the node has lost since its last run. If that is everything, no directory
+    /// counts as missing.
     pub(crate) fn open(
         self,
         env: &Env,
@@ -227,7 +237,8 @@ impl ClaimedLogDirs {
 
             match result {
                 Ok(dir) => {
-                    // An operator has confirmed with this file that the empty disk replaces a lost one.
+                    // An operator has confirmed with this file that the empty disk replaces a lost
+                    // one.
                     if env.disk.exists(&replacement_flag_file) {
                         replaced.extend(missing_id);
                         let _ = env.disk.remove_file(&replacement_flag_file);
@@ -293,9 +304,13 @@ impl ClaimedLogDirs {
     }
 }
 
-/// Builds the list of log directories with which the node registers: those that are open, and missing ones that still have partitions. The first is the home directory, which has the partitions for which the metadata names no other. Adds missing ones to `offline` unless they are already in it.
+/// Builds the list of log directories with which the node registers: those that are open, and
+/// missing ones that still have partitions. The first is the home directory, which has the
+/// partitions for which the metadata names no other. Adds missing ones to `offline` unless they are
+/// already in it.
 ///
-/// `registered` is the previous list. `legacy_home_id` is the home directory if metadata of an old version has no list.
+/// `registered` is the previous list. `legacy_home_id` is the home directory if metadata of an old
+/// version has no list.
 fn directories_to_register(
     image: &Image,
     node: NodeId,
@@ -341,8 +356,8 @@ fn directories_to_register(
         && image.topic_count() > 0
         && legacy_home_id.is_some_and(|id| find_online(id).is_none())
     {
-        // The metadata comes from a version that supported only one directory, and that directory is
-        // missing.
+        // The metadata comes from a version that supported only one directory, and that directory
+        // is missing.
         directories.push(Directory {
             id: metadata_dir_id,
             path: String::new(),
@@ -370,7 +385,8 @@ fn directories_to_register(
     directories
 }
 
-/// The number of replicas that the metadata assigns to one log directory of `node`. A replica for which it names no directory is in `home`.
+/// The number of replicas that the metadata assigns to one log directory of `node`. A replica for
+/// which it names no directory is in `home`.
 fn count_partitions_in_dir(
     image: &Image,
     node: NodeId,
@@ -393,7 +409,9 @@ fn count_partitions_in_dir(
     image.topics().map(count_in_topic).sum()
 }
 
-/// Prepares an opened log directory for its partitions, and starts the threads that sync its logs. If that fails, the directory is not at fault, so the node does not start instead of running without it.
+/// Prepares an opened log directory for its partitions, and starts the threads that sync its logs.
+/// If that fails, the directory is not at fault, so the node does not start instead of running
+/// without it.
 fn start_storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     // The ballast file holds a few megabytes that are released when the disk fills up.
     dir.maintain_ballast();
@@ -409,7 +427,8 @@ fn start_storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> 
     }))
 }
 
-/// Whether a log directory works but is the wrong one: in use, or of another node, cluster or program. Starting without it would hide the mistake.
+/// Whether a log directory works but is the wrong one: in use, or of another node, cluster or
+/// program. Starting without it would hide the mistake.
 fn is_configuration_error(error: &LogDirError) -> bool {
     match error {
         LogDirError::Locked { .. }
@@ -474,7 +493,10 @@ impl LogDirs {
         self.offline.is_empty() && self.dirs().all(|dir| dir.fatal_error().is_none())
     }
 
-    /// The log directories that accept new partitions, with the number of partitions in each, so that the controller can choose one. `None` if there is no choice, because the default directory is the only one. Full directories are included only if all are full, and fenced (failed) ones only if all are fenced.
+    /// The log directories that accept new partitions, with the number of partitions in each, so
+    /// that the controller can choose one. `None` if there is no choice, because the default
+    /// directory is the only one. Full directories are included only if all are full, and fenced
+    /// (failed) ones only if all are fenced.
     pub(crate) fn directory_loads(&self) -> Option<DirectoryLoads> {
         if let [only] = self.online.as_slice()
             && only.dir.identity().directory_id == self.home_id
@@ -511,7 +533,9 @@ impl LogDirs {
         })
     }
 
-    /// Finds the log directories that were restored from an old copy: the broker epoch saved in them is below the one that `last_epochs` has for their last use. The metadata directory cannot tell by itself that another disk was restored.
+    /// Finds the log directories that were restored from an old copy: the broker epoch saved in
+    /// them is below the one that `last_epochs` has for their last use. The metadata directory
+    /// cannot tell by itself that another disk was restored.
     pub(crate) fn find_stale_dirs(&self, last_epochs: &BTreeMap<Uuid, i64>) -> Vec<Uuid> {
         let mut stale_ids = Vec::new();
         for dir in self.dirs_without_metadata() {
@@ -531,7 +555,9 @@ impl LogDirs {
         stale_ids
     }
 
-    /// Saves the broker epoch `epoch` in each log directory other than the one with the metadata, so that an old copy of it can be recognized. Returns the directories for which that succeeded.
+    /// Saves the broker epoch `epoch` in each log directory other than the one with the metadata,
+    /// so that an old copy of it can be recognized. Returns the directories for which that
+    /// succeeded.
     pub(crate) fn save_broker_epoch(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
         self.dirs_without_metadata().filter_map(move |dir| {
             dir.save_high_watermarks(|saved| saved.broker_epoch = Some(epoch))
@@ -550,7 +576,8 @@ impl LogDirs {
         *self.metadata_claim.lock() = None;
     }
 
-    /// Logs an error for each log directory that could not be opened, with the number of its partitions.
+    /// Logs an error for each log directory that could not be opened, with the number of its
+    /// partitions.
     fn log_offline_dirs(&self, image: &Image) {
         for dir in &self.offline {
             let partitions = dir.id.map_or(0, |id| {

@@ -5,10 +5,11 @@
 //! 3. The metadata records the new directory, or the old one again if the copy failed.
 //! 4. [`crate::apply`] opens the replica where the metadata says, and deletes the other copy.
 //!
-//! Nothing is written to either copy from 2 to 4, so both are right whichever a crash leaves in the metadata.
-//! The next start deletes the other one.
+//! Nothing is written to either copy from 2 to 4, so both are right whichever a crash leaves in the
+//! metadata. The next start deletes the other one.
 //!
-//! Each target directory lists its moves in a file, so the next start resumes them. It copies an unfinished replica again.
+//! Each target directory lists its moves in a file, so the next start resumes them. It copies an
+//! unfinished replica again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,7 +58,8 @@ pub enum LogDirMoveError {
     Storage,
 }
 
-/// A replica that has stopped serving to finish its move, and the log directory with its second copy.
+/// A replica that has stopped serving to finish its move, and the log directory with its second
+/// copy.
 pub(crate) type PendingSwitch = Option<(Arc<Partition>, Arc<Storage>)>;
 
 /// The moves of replicas between this node's log directories: at most one for each replica.
@@ -109,7 +111,8 @@ struct MoveThrottle<'a> {
 }
 
 impl IoThrottle for MoveThrottle<'_> {
-    /// Sleeps after a copy step of `bytes`, at the current rate limit. Returns false if the move has to stop.
+    /// Sleeps after a copy step of `bytes`, at the current rate limit. Returns false if the move
+    /// has to stop.
     fn continue_after(&self, bytes: u64) -> bool {
         let mut throttle = self.throttle.lock();
         throttle.bytes_per_second = self.node.config().move_bytes_per_second;
@@ -118,7 +121,8 @@ impl IoThrottle for MoveThrottle<'_> {
 }
 
 impl LogDirMoves {
-    /// Queues a move of a replica to the log directory at `path`, as for `AlterReplicaLogDirs`. Cancels a move to any other directory.
+    /// Queues a move of a replica to the log directory at `path`, as for `AlterReplicaLogDirs`.
+    /// Cancels a move to any other directory.
     pub fn move_replica(
         &self,
         topic: &str,
@@ -164,7 +168,8 @@ impl LogDirMoves {
             .get(replica.id())
             .is_none_or(|existing| !Arc::ptr_eq(&existing.target, target))
         {
-            // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
+            // Queue the move even if the replica is in the target now, because it may be too late
+            // to cancel its move away from there.
             let new_move = LogDirMove {
                 target: target.clone(),
                 progress: TransferProgress::default(),
@@ -192,7 +197,8 @@ impl LogDirMoves {
         let _ = env::blocking(move || moves.write_move_files()).await;
     }
 
-    /// Rewrites the file in each working log directory that lists the pending moves into it, if that list has changed. The next start resumes them. It blocks.
+    /// Rewrites the file in each working log directory that lists the pending moves into it, if
+    /// that list has changed. The next start resumes them. It blocks.
     fn write_move_files(&self) {
         let mut saved_files = self.saved_files.lock();
         let disk = &self.node.env.disk;
@@ -227,7 +233,8 @@ impl LogDirMoves {
         }
     }
 
-    /// Queues the moves between log directories again that the last process has saved in their target directories. It blocks.
+    /// Queues the moves between log directories again that the last process has saved in their
+    /// target directories. It blocks.
     pub fn resume(&self) {
         for dir in self.replicas.log_dirs.dirs() {
             let path = dir.path().join(MOVES_FILE);
@@ -254,7 +261,8 @@ impl LogDirMoves {
         }
     }
 
-    /// Carries out the pending moves between log directories one at a time, until the task is aborted.
+    /// Carries out the pending moves between log directories one at a time, until the task is
+    /// aborted.
     pub async fn run(self: Arc<LogDirMoves>) {
         loop {
             self.save().await;
@@ -289,7 +297,8 @@ impl LogDirMoves {
             .replica(id.index)
     }
 
-    /// Copies a replica to the target log directory of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in its old directory.
+    /// Copies a replica to the target log directory of `job`. Then records in the metadata where to
+    /// reopen it: in the target, or after a failure in its old directory.
     async fn execute_move(
         self: &Arc<LogDirMoves>,
         replica: &Arc<Partition>,
@@ -321,7 +330,8 @@ impl LogDirMoves {
         } else {
             replica.storage()
         };
-        // Retry until the change is applied. A request without a response may still take effect, so it cannot be abandoned.
+        // Retry until the change is applied. A request without a response may still take effect, so
+        // it cannot be abandoned.
         while let Some(change) = self.directory_change(replica, storage) {
             let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
             if !matches!(outcome, Ok(Outcome::DirectoryChanged(Ok(())))) {
@@ -331,13 +341,16 @@ impl LogDirMoves {
         }
     }
 
-    /// Builds the metadata change that assigns `replica` to the log directory `storage`, which reopens it there after it has stopped serving for a move. `None` if no change is needed: the replica still serves, has been reopened, or is gone.
+    /// Builds the metadata change that assigns `replica` to the log directory `storage`, which
+    /// reopens it there after it has stopped serving for a move. `None` if no change is needed: the
+    /// replica still serves, has been reopened, or is gone.
     fn directory_change(
         &self,
         replica: &Arc<Partition>,
         storage: &Storage,
     ) -> Option<DirectoryChange> {
-        // Take the image before the check below, so that its partition epoch is not that of a later replica.
+        // Take the image before the check below, so that its partition epoch is not that of a later
+        // replica.
         let image = self.node.image();
         let id = replica.id();
         self.local_replica(id)
@@ -355,7 +368,9 @@ impl LogDirMoves {
         })
     }
 
-    /// Copies a replica's log to another log directory. Copies while the log is in use, until little is left. Then stops the replica from serving, and copies the rest. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
+    /// Copies a replica's log to another log directory. Copies while the log is in use, until
+    /// little is left. Then stops the replica from serving, and copies the rest.
+    /// [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
     fn copy_replica(&self, replica: &Arc<Partition>, job: &LogDirMove) -> Result<(), LogError> {
         let _copy_guard = self.copy_lock.lock();
         let wait_unless_cancelled = |pause| {
@@ -386,10 +401,12 @@ impl LogDirMoves {
         let mut transfer = PartitionTransfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {
             let log = replica.log()?;
-            // Sync now, so that closing the log has little left to sync. A failure is ignored, because closing fails then too.
+            // Sync now, so that closing the log has little left to sync. A failure is ignored,
+            // because closing fails then too.
             let _ = log.sync();
             let remaining_bytes = transfer.catch_up(&log, &move_throttle, &job.progress)?;
-            // Without the quorum, the new directory could not be recorded, and the stopped replica could not be reopened.
+            // Without the quorum, the new directory could not be recorded, and the stopped replica
+            // could not be reopened.
             if self.node.is_cut_off_from_quorum() {
                 wait_unless_cancelled(RETRY_BACKOFF)?;
             } else if remaining_bytes <= MOVE_REST_BYTES_MAX {

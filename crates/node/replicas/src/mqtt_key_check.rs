@@ -1,20 +1,26 @@
-//! Rejects a record whose key would make an MQTT topic that a longer prefix in `mqtt.rules` maps to another topic.
+//! Rejects a record whose key would make an MQTT topic that a longer prefix in `mqtt.rules` maps to
+//! another topic.
 //!
-//! Otherwise a writer of the outer topic could publish to the MQTT topics of the inner one. Readers cannot decide that, because a
-//! record from before the longer mapping looks the same, and has to be delivered. A broker without authentication checks nothing.
+//! Otherwise a writer of the outer topic could publish to the MQTT topics of the inner one. Readers
+//! cannot decide that, because a record from before the longer mapping looks the same, and has to
+//! be delivered. A broker without authentication checks nothing.
 
 use config::BrokerConfig;
 use log::RejectedRecord;
 use records::batches;
 
-/// Whether any topic needs the check of its record keys: authorization is on, and there are several MQTT mappings.
+/// Whether any topic needs the check of its record keys: authorization is on, and there are several
+/// MQTT mappings.
 pub(crate) fn is_check_needed(config: &BrokerConfig) -> bool {
     config.security.enforces_acls && config.mqtt.mapping_rules().nth(1).is_some()
 }
 
-/// Finds the first record in the batches `bytes` that would publish to an MQTT topic of another log topic than `topic`.
+/// Finds the first record in the batches `bytes` that would publish to an MQTT topic of another log
+/// topic than `topic`.
 ///
-/// `mqtt.rules` maps prefixes of MQTT topics to log topics, and a record's key is the rest of its MQTT topic. So a key can reach into a longer prefix, for which the producer may have no permission. Returns `None` if no record does.
+/// `mqtt.rules` maps prefixes of MQTT topics to log topics, and a record's key is the rest of its
+/// MQTT topic. So a key can reach into a longer prefix, for which the producer may have no
+/// permission. Returns `None` if no record does.
 pub(crate) fn find_misrouted_record(
     config: &BrokerConfig,
     topic: &str,

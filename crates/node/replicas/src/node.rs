@@ -1,4 +1,5 @@
-//! What every part of a node needs: its id, its settings, and the metadata with the methods that change it.
+//! What every part of a node needs: its id, its settings, and the metadata with the methods that
+//! change it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::producer_ids::ProducerIds;
 /// How long an operation waits for this node to apply the metadata change that it made.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time that the other nodes get to apply a topic's deny ACLs to a topic with copies of its messages, before the first copy is
-/// written.
+/// The time that the other nodes get to apply a topic's deny ACLs to a topic with copies of its
+/// messages, before the first copy is written.
 const ACL_PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// This node as a member of its cluster.
@@ -38,18 +39,21 @@ pub struct Node {
     pub applied_version: watch::Sender<u64>,
     pub(crate) config: ArcSwap<BrokerConfig>,
     producer_ids: ProducerIds,
-    /// Until this deadline, other nodes may not know the newest pair of a source topic and a topic with its copies.
+    /// Until this deadline, other nodes may not know the newest pair of a source topic and a topic
+    /// with its copies.
     acl_propagation_deadline: parking_lot::Mutex<Option<Deadline>>,
 }
 
 impl Node {
-    /// Creates the node's shared state. Its configuration is `config_at_start` with the dynamic settings that the stored metadata has. No metadata counts as applied yet.
+    /// Creates the node's shared state. Its configuration is `config_at_start` with the dynamic
+    /// settings that the stored metadata has. No metadata counts as applied yet.
     #[must_use]
     pub fn new(env: Env, quorum: Quorum, config_at_start: BrokerConfig) -> Node {
         // The errors are dropped here, because applying the metadata reports them.
         let config = config_at_start.with_cluster_configs(&quorum.image()).0;
         let applied_version = watch::channel(0).0;
-        // After a loss of contact, the node counts as cut off until it has applied what it has missed.
+        // After a loss of contact, the node counts as cut off until it has applied what it has
+        // missed.
         quorum.track_applied_version(applied_version.subscribe());
         Node {
             id: NodeId(config.node_id),
@@ -82,14 +86,15 @@ impl Node {
         self.quorum.link()
     }
 
-    /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions of this
-    /// one by now.
+    /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions
+    /// of this one by now.
     #[must_use]
     pub fn is_cut_off_from_quorum(&self) -> bool {
         self.quorum.has_lost_contact()
     }
 
-    /// Whether the node has been cut off from the quorum for so long that clients should look for another node.
+    /// Whether the node has been cut off from the quorum for so long that clients should look for
+    /// another node.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.quorum.is_isolated()
@@ -108,7 +113,8 @@ impl Node {
         !self.quorum.is_alone() && (self.is_cut_off_from_quorum() || is_behind())
     }
 
-    /// Whether this node may apply retention to a partition now. It has to be the leader, `log.retention.hold` has to be off, and no restore may be writing to the partition.
+    /// Whether this node may apply retention to a partition now. It has to be the leader,
+    /// `log.retention.hold` has to be off, and no restore may be writing to the partition.
     pub fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
         let is_on_hold = self.config.load().remote.holds_retention || self.is_restoring(partition);
         self.may_delete_segments(partition) && !is_on_hold
@@ -118,9 +124,12 @@ impl Node {
         partition.is_mirror() && self.image().is_restoring(partition.id().topic_id)
     }
 
-    /// Whether this node may now delete local segments that tiered storage has. `log.retention.hold` does not apply to those.
+    /// Whether this node may now delete local segments that tiered storage has.
+    /// `log.retention.hold` does not apply to those.
     pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
-        // A node that is cut off from the quorum may have been replaced, and may have old settings. A node whose clock is unconfirmed waits for another node to confirm the time, unless its disk is full.
+        // A node that is cut off from the quorum may have been replaced, and may have old settings.
+        // A node whose clock is unconfirmed waits for another node to confirm the time, unless its
+        // disk is full.
         let may_trust_clock =
             !self.quorum.is_clock_unverified() || partition.storage().dir.is_full();
         partition.is_leader() && !self.is_cut_off_from_quorum() && may_trust_clock
@@ -157,7 +166,8 @@ impl Node {
         self.producer_ids.allocate(&self.quorum, self.id).await
     }
 
-    /// Acquires or renews the cluster-wide lease `name` for `holder`, for `duration`. Releases it if that is `None`. Returns false if another holder has it.
+    /// Acquires or renews the cluster-wide lease `name` for `holder`, for `duration`. Releases it
+    /// if that is `None`. Returns false if another holder has it.
     pub async fn update_lease(
         &self,
         name: &str,
@@ -183,7 +193,8 @@ impl Node {
             .await;
     }
 
-    /// Sends a request to all live nodes, and waits for their responses. Failures are ignored: a node that is too slow is about to be fenced.
+    /// Sends a request to all live nodes, and waits for their responses. Failures are ignored: a
+    /// node that is too slow is about to be fenced.
     pub async fn broadcast_to_live_nodes<R: link::Request>(&self, request: &R) {
         let image = self.image();
         let live_nodes = image.brokers().filter(|node| !node.fenced);
@@ -194,7 +205,9 @@ impl Node {
         futures_util::future::join_all(Vec::from_iter(calls)).await;
     }
 
-    /// Submits a metadata change to the controller, and waits until this node has applied it. A dry run changes nothing, so it does not wait. Also fails if the credentials of the requesting user have ended meanwhile.
+    /// Submits a metadata change to the controller, and waits until this node has applied it. A dry
+    /// run changes nothing, so it does not wait. Also fails if the credentials of the requesting
+    /// user have ended meanwhile.
     #[env::boxed]
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
         let is_dry_run = operation.is_dry_run();
@@ -214,7 +227,10 @@ impl Node {
         Ok(outcome)
     }
 
-    /// Makes the ACLs that deny reading the topic `source` apply to the topic `target` too, by recording the pair in the metadata. The broker calls this before it copies a message between them, such as a dead letter. If there are such ACLs, it waits until the other nodes have had time to learn of the pair.
+    /// Makes the ACLs that deny reading the topic `source` apply to the topic `target` too, by
+    /// recording the pair in the metadata. The broker calls this before it copies a message between
+    /// them, such as a dead letter. If there are such ACLs, it waits until the other nodes have had
+    /// time to learn of the pair.
     #[env::boxed]
     pub async fn protect_copies(
         &self,
@@ -261,7 +277,8 @@ impl Node {
         Ok(())
     }
 
-    /// Registers the request/reply service with this subject pattern in the metadata, or deletes its registration if `mode` is `None`. The inner error is the controller's rejection.
+    /// Registers the request/reply service with this subject pattern in the metadata, or deletes
+    /// its registration if `mode` is `None`. The inner error is the controller's rejection.
     pub async fn declare_service(
         &self,
         pattern: &str,
@@ -271,7 +288,8 @@ impl Node {
             .await
     }
 
-    /// Changes an application or a template of the notification service in the metadata. The inner error is the controller's rejection.
+    /// Changes an application or a template of the notification service in the metadata. The inner
+    /// error is the controller's rejection.
     pub async fn change_notification_catalog(
         &self,
         request: metadata::CatalogRequest,
@@ -280,7 +298,9 @@ impl Node {
             .await
     }
 
-    /// Submits a metadata change that returns no value, and waits until this node has applied it. The outer error says that the quorum is unavailable, and the inner one that the controller has rejected the change.
+    /// Submits a metadata change that returns no value, and waits until this node has applied it.
+    /// The outer error says that the quorum is unavailable, and the inner one that the controller
+    /// has rejected the change.
     pub async fn submit_update(
         &self,
         operation: Operation,
@@ -291,7 +311,8 @@ impl Node {
         }
     }
 
-    /// Waits until this node's partitions and settings reflect the newest metadata that it has received. Gives up with a warning after `APPLY_TIMEOUT`.
+    /// Waits until this node's partitions and settings reflect the newest metadata that it has
+    /// received. Gives up with a warning after `APPLY_TIMEOUT`.
     #[env::boxed]
     pub async fn wait_until_applied(&self) {
         let version = self.quorum.image().version();
@@ -328,7 +349,8 @@ pub enum SubmitMode {
 }
 
 impl SubmitMode {
-    /// The mode that carries out an operation for the user with `login`, or without one for the broker itself.
+    /// The mode that carries out an operation for the user with `login`, or without one for the
+    /// broker itself.
     #[must_use]
     pub fn apply_for(login: Option<&access::Login>) -> SubmitMode {
         login

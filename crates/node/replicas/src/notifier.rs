@@ -1,7 +1,8 @@
 //! Notifies waiting connections of commits, from a task of the runtime.
 //!
-//! If the log's own threads did this, each waiting producer would wake a worker thread. Here a commit wakes
-//! one task. That task wakes the others from a worker thread, which only pushes them to a queue.
+//! If the log's own threads did this, each waiting producer would wake a worker thread. Here a
+//! commit wakes one task. That task wakes the others from a worker thread, which only pushes them
+//! to a queue.
 
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use env::{Env, Event};
 use log::{SyncNotifier, SyncResults};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, error::SendError, unbounded_channel};
 
-/// Sends the results of syncs to the task. The queue stays short: commits follow from appends, which the
-/// same threads make.
+/// Sends the results of syncs to the task. The queue stays short: commits follow from appends,
+/// which the same threads make.
 #[derive(Debug)]
 pub(crate) struct WorkerNotifier {
     /// `None` ends the task.
@@ -32,7 +33,8 @@ impl WorkerNotifier {
     }
 
     fn send(&self, results: Option<SyncResults>) {
-        // If the runtime has stopped, notify from this thread, because the thread that stops the broker may still wait.
+        // If the runtime has stopped, notify from this thread, because the thread that stops the
+        // broker may still wait.
         if let Err(SendError(Some(results))) = self.queue.send(results) {
             results.notify_listeners();
         }
@@ -52,7 +54,8 @@ impl Drop for WorkerNotifier {
     }
 }
 
-/// The notifier task's loop: wakes the producers that wait for each finished sync in `receiver`, until it receives `None`.
+/// The notifier task's loop: wakes the producers that wait for each finished sync in `receiver`,
+/// until it receives `None`.
 async fn run_notifier(
     mut receiver: UnboundedReceiver<Option<SyncResults>>,
     results_sent: Arc<Event>,

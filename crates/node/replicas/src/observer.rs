@@ -8,7 +8,8 @@ use replication::Partition;
 
 use crate::topic_table::Topic;
 
-/// What runs on top of the partitions of a node: the coordinators of groups, transactions, queues and delays.
+/// What runs on top of the partitions of a node: the coordinators of groups, transactions, queues
+/// and delays.
 pub trait Observer: Send + Sync {
     /// Called when the partitions of a topic, their leaders or their settings may have changed.
     fn on_topic_changed(&self, topic: &Topic);
@@ -19,7 +20,8 @@ pub trait Observer: Send + Sync {
     /// The offset from which the partition has records that must stay on its disks.
     fn upload_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
 
-    /// Called when a disk that was full may have free space again, so that coordinators retry loading their partitions.
+    /// Called when a disk that was full may have free space again, so that coordinators retry
+    /// loading their partitions.
     fn retry_loads(&self);
 }
 

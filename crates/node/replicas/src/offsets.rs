@@ -67,7 +67,8 @@ pub enum OffsetError {
     /// The topic is read-only.
     #[error("records of a mirror cannot be deleted before it is promoted")]
     Mirrored,
-    /// The bucket or the metadata quorum does not respond, or a backup needs the records for a moment.
+    /// The bucket or the metadata quorum does not respond, or a backup needs the records for a
+    /// moment.
     #[error("{0}")]
     Unavailable(String),
     /// A delayed record would be lost.
@@ -79,7 +80,8 @@ pub enum OffsetError {
 }
 
 impl OffsetSpec {
-    /// Whether this lookup has to search tiered storage, so that [`find_local_offset`] is not enough.
+    /// Whether this lookup has to search tiered storage, so that [`find_local_offset`] is not
+    /// enough.
     #[must_use]
     pub fn needs_bucket(self, partition: &Partition) -> bool {
         matches!(self, OffsetSpec::Time(_) | OffsetSpec::MaxTimestamp)
@@ -88,7 +90,8 @@ impl OffsetSpec {
 }
 
 impl Replicas {
-    /// The last stable offset of a partition. Opens a closed log only if it may have an open transaction.
+    /// The last stable offset of a partition. Opens a closed log only if it may have an open
+    /// transaction.
     pub async fn last_stable_offset(
         &self,
         partition: &Arc<Partition>,
@@ -107,7 +110,9 @@ impl Replicas {
         Ok(latest.offset.unwrap_or_default())
     }
 
-    /// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A search by timestamp covers tiered storage too, and prefers its records because they are older.
+    /// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see.
+    /// A search by timestamp covers tiered storage too, and prefers its records because they are
+    /// older.
     #[env::boxed]
     pub async fn find_offset(
         &self,
@@ -122,7 +127,8 @@ impl Replicas {
             .await;
         let local_result = local_result.map_err(|_| PartitionError::Offline)??;
 
-        // Read after the local search, so that records which left the disk during it are searched in the bucket.
+        // Read after the local search, so that records which left the disk during it are searched
+        // in the bucket.
         let local_start = partition.local_start();
         let remote_log = partition.remote_log();
         let Some(remote_log) = remote_log else {
@@ -132,7 +138,8 @@ impl Replicas {
         let remote_max_timestamp = Timestamp(remote_log.max_timestamp);
         let time = match spec {
             OffsetSpec::Time(time) => Some(time),
-            // The largest timestamp is searched in tiered storage only if no local record has a larger one.
+            // The largest timestamp is searched in tiered storage only if no local record has a
+            // larger one.
             OffsetSpec::MaxTimestamp => Some(remote_max_timestamp).filter(|timestamp| {
                 timestamp.is_some() && Some(*timestamp) >= local_result.timestamp
             }),
@@ -171,7 +178,9 @@ fn to_timed_offset(record: Option<log::TimestampAndOffset>) -> TimedOffset {
     })
 }
 
-/// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A search by timestamp covers only the local disk. Fails while a new leader does not know its high watermark.
+/// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A
+/// search by timestamp covers only the local disk. Fails while a new leader does not know its high
+/// watermark.
 pub fn find_local_offset(
     partition: &Arc<Partition>,
     spec: OffsetSpec,
@@ -225,7 +234,8 @@ pub fn find_local_offset(
     })
 }
 
-/// Looks up an offset of a closed log without opening it. That works for the end offset, and for empty partitions. `None` if the log has to be read.
+/// Looks up an offset of a closed log without opening it. That works for the end offset, and for
+/// empty partitions. `None` if the log has to be read.
 fn find_in_closed_log(partition: &Partition, spec: OffsetSpec) -> Option<TimedOffset> {
     let (start, end) = partition.closed_log_offsets()?;
     let end_offset = TimedOffset {
@@ -243,7 +253,9 @@ fn find_in_closed_log(partition: &Partition, spec: OffsetSpec) -> Option<TimedOf
     }
 }
 
-/// Deletes all records below the offset `before`, as `DeleteRecords` does; `None` deletes all acknowledged records. Returns the new log start. The caller checks the topic's `cleanup.policy`, and `check` may reject the offset. Waits for the disk, and on a tiered topic for the metadata.
+/// Deletes all records below the offset `before`, as `DeleteRecords` does; `None` deletes all
+/// acknowledged records. Returns the new log start. The caller checks the topic's `cleanup.policy`,
+/// and `check` may reject the offset. Waits for the disk, and on a tiered topic for the metadata.
 pub fn delete_records(
     node: &Node,
     partition: &Arc<Partition>,

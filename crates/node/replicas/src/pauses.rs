@@ -1,7 +1,8 @@
-//! Holds the high watermarks of all partitions that this node leads for a moment, so that a backup sees one state of the whole cluster.
+//! Holds the high watermarks of all partitions that this node leads for a moment, so that a backup
+//! sees one state of the whole cluster.
 //!
-//! The backup pauses every node before it resumes any. Appends and replication go on meanwhile, and only acknowledgements and
-//! consumers wait. A pause ends by itself if the backup dies.
+//! The backup pauses every node before it resumes any. Appends and replication go on meanwhile, and
+//! only acknowledgements and consumers wait. A pause ends by itself if the backup dies.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,7 +24,9 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Keeps the high watermarks of the partitions that this node leads from moving, so that a backup sees one state of the whole cluster. `token` identifies the pause, which ends by itself after `timeout`. Returns false if another pause is under way.
+    /// Keeps the high watermarks of the partitions that this node leads from moving, so that a
+    /// backup sees one state of the whole cluster. `token` identifies the pause, which ends by
+    /// itself after `timeout`. Returns false if another pause is under way.
     #[env::boxed]
     pub async fn pause_high_watermarks(
         self: &Arc<Replicas>,
@@ -77,7 +80,8 @@ impl Replicas {
         true
     }
 
-    /// Lets the high watermarks move again after a backup's pause, and returns the offsets of all partitions that this node has led meanwhile. `None` if the pause has ended before.
+    /// Lets the high watermarks move again after a backup's pause, and returns the offsets of all
+    /// partitions that this node has led meanwhile. `None` if the pause has ended before.
     #[env::boxed]
     pub async fn resume_high_watermarks(&self, token: u64) -> Option<Vec<PausedPartition>> {
         let snapshots = self.end_pause(token)?;
@@ -94,7 +98,9 @@ impl Replicas {
         )
     }
 
-    /// Lets the high watermarks move again, if the backup's pause `token` is still under way. Returns the partitions as they were when it began, but without the end offset of any whose high watermark has moved nevertheless.
+    /// Lets the high watermarks move again, if the backup's pause `token` is still under way.
+    /// Returns the partitions as they were when it began, but without the end offset of any whose
+    /// high watermark has moved nevertheless.
     fn end_pause(&self, token: u64) -> Option<Vec<PartitionSnapshot>> {
         let mut pause = self.pause.lock();
         let mut snapshots = pause.take_if(|pause| pause.token == token)?.partitions;
@@ -110,7 +116,9 @@ impl Replicas {
         Some(snapshots)
     }
 
-    /// Describes, for a backup, the partitions that this node has begun to lead while the high watermarks of `snapshots` were paused. They were not paused, so their end offset is known only if they are new and empty.
+    /// Describes, for a backup, the partitions that this node has begun to lead while the high
+    /// watermarks of `snapshots` were paused. They were not paused, so their end offset is known
+    /// only if they are new and empty.
     fn partitions_led_since_pause(&self, snapshots: &[PartitionSnapshot]) -> Vec<PausedPartition> {
         let paused_ids: HashSet<_> = snapshots
             .iter()
@@ -148,7 +156,9 @@ impl Replicas {
     }
 }
 
-/// Extends the end offset that a backup copies of a partition to the records that were acknowledged with `acks=1`, once the followers have them. If the followers do not get them in time, the backup lacks them, as a new leader would.
+/// Extends the end offset that a backup copies of a partition to the records that were acknowledged
+/// with `acks=1`, once the followers have them. If the followers do not get them in time, the
+/// backup lacks them, as a new leader would.
 async fn extend_to_leader_end(snapshot: PartitionSnapshot) -> PausedPartition {
     let PartitionSnapshot {
         partition,

@@ -62,7 +62,8 @@ impl PositionValidation {
 }
 
 impl LogPosition {
-    /// Checks this position for a log truncation, given the offset at which its leader epoch has ended. A position beyond that goes back to it. The result has the current leader epoch.
+    /// Checks this position for a log truncation, given the offset at which its leader epoch has
+    /// ended. A position beyond that goes back to it. The result has the current leader epoch.
     #[must_use]
     pub fn validate_against(
         self,
@@ -83,7 +84,8 @@ impl LogPosition {
     }
 }
 
-/// Requests from a leader the end offsets of earlier leader epochs. The response has an entry for each query.
+/// Requests from a leader the end offsets of earlier leader epochs. The response has an entry for
+/// each query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EpochEndOffsets(Vec<EpochQuery>);
 
@@ -99,7 +101,9 @@ struct EpochQuery {
 }
 
 impl Replicas {
-    /// Whether a partition may have lost records that a consumer saw in leader epoch `epoch`: by an unclean election, or by any change of leader if its topic is not synced to disk. Only the leader knows which ones.
+    /// Whether a partition may have lost records that a consumer saw in leader epoch `epoch`: by an
+    /// unclean election, or by any change of leader if its topic is not synced to disk. Only the
+    /// leader knows which ones.
     #[must_use]
     pub fn may_be_truncated(&self, topic: TopicId, partition: i32, epoch: LeaderEpoch) -> bool {
         let image = self.node.image();
@@ -117,7 +121,9 @@ impl Replicas {
             || (partition_image.leader_epoch > epoch && is_unsynced())
     }
 
-    /// Checks consumer positions for log truncation, as in KIP-320. Where the metadata cannot rule one out, requests the end offset of the position's epoch from the leader. The results are in order, and `Unknown` if no leader has responded.
+    /// Checks consumer positions for log truncation, as in KIP-320. Where the metadata cannot rule
+    /// one out, requests the end offset of the position's epoch from the leader. The results are in
+    /// order, and `Unknown` if no leader has responded.
     #[env::boxed]
     pub async fn validate(&self, positions: &[LogPosition]) -> Vec<PositionValidation> {
         let image = self.node.image();
@@ -181,7 +187,8 @@ impl Replicas {
         results
     }
 
-    /// The offset at which an earlier leader epoch ends in the log of a partition that this node leads. That is the log end if the log has no answer for the epoch.
+    /// The offset at which an earlier leader epoch ends in the log of a partition that this node
+    /// leads. That is the log end if the log has no answer for the epoch.
     pub async fn end_offset_for_epoch(
         &self,
         partition: &Arc<Partition>,
@@ -208,7 +215,9 @@ impl Replicas {
             .unwrap_or(Err(LogError::Closed))
     }
 
-    /// Handles [`EpochEndOffsets`]: returns the end offset of each requested leader epoch. It is `None` unless this node is the partition's leader in a later epoch, at least as new as the sender's, and is in contact with the quorum.
+    /// Handles [`EpochEndOffsets`]: returns the end offset of each requested leader epoch. It is
+    /// `None` unless this node is the partition's leader in a later epoch, at least as new as the
+    /// sender's, and is in contact with the quorum.
     pub(crate) async fn handle_epoch_end_offsets(
         &self,
         request: EpochEndOffsets,
@@ -221,7 +230,8 @@ impl Replicas {
             current_epoch,
         } in request.0
         {
-            // A leader that has not heard of a later epoch may be the one whose records were discarded.
+            // A leader that has not heard of a later epoch may be the one whose records were
+            // discarded.
             let is_current = |leader_partition: &Arc<Partition>| {
                 leader_partition.leader_epoch().0 >= current_epoch.max(epoch.saturating_add(1))
                     && !self.node.is_cut_off_from_quorum()

@@ -1,7 +1,7 @@
 //! Allocates producer ids, in blocks from the metadata.
 //!
-//! Once the metadata has committed a block, it belongs to this broker. No id is used twice: after a crash,
-//! the rest of the block is lost.
+//! Once the metadata has committed a block, it belongs to this broker. No id is used twice: after a
+//! crash, the rest of the block is lost.
 
 use std::ops::Range;
 
@@ -17,7 +17,8 @@ use crate::limits::PRODUCER_ID_BLOCK;
 pub struct ProducerIds(Mutex<Range<i64>>);
 
 impl ProducerIds {
-    /// Allocates a producer id, and fetches a new block from the controller if the current one is used up.
+    /// Allocates a producer id, and fetches a new block from the controller if the current one is
+    /// used up.
     pub async fn allocate(
         &self,
         quorum: &Quorum,

@@ -27,7 +27,8 @@ const QUEUE_TOPIC_SETTINGS: [(&str, &str); 6] = [
 ];
 
 impl Replicas {
-    /// Describes the single-partition topic that stores a new AMQP queue. That of an exclusive queue, which ends with its connection, is not synced to disk.
+    /// Describes the single-partition topic that stores a new AMQP queue. That of an exclusive
+    /// queue, which ends with its connection, is not synced to disk.
     pub fn topic_for_queue(
         &self,
         name: String,
@@ -47,7 +48,8 @@ impl Replicas {
         })
     }
 
-    /// Submits a change of the AMQP exchanges, queues or bindings, and waits until this node has applied it. The inner error is the controller's rejection.
+    /// Submits a change of the AMQP exchanges, queues or bindings, and waits until this node has
+    /// applied it. The inner error is the controller's rejection.
     #[env::boxed]
     pub async fn change_topology(
         &self,
@@ -84,7 +86,8 @@ impl Replicas {
             .map(drop)
     }
 
-    /// Lists the leader epochs before `epoch` that have records in the log, oldest first, each with the offset after its last record. An epoch is `None` if the log does not know it.
+    /// Lists the leader epochs before `epoch` that have records in the log, oldest first, each with
+    /// the offset after its last record. An epoch is `None` if the log does not know it.
     #[env::boxed]
     pub async fn end_offsets_of_earlier_epochs(
         &self,

@@ -29,17 +29,19 @@ pub const STORED_ISOLATION_FEATURE_LEVEL: i16 = 2;
 pub enum Isolation {
     /// All acknowledged records.
     Uncommitted,
-    /// Kafka's `read_uncommitted`. The broker's own transactions still show only once they are committed: their protocols promise that
-    /// nobody gets the messages of a rollback.
+    /// Kafka's `read_uncommitted`. The broker's own transactions still show only once they are
+    /// committed: their protocols promise that nobody gets the messages of a rollback.
     ClientUncommitted,
     /// Only those before the first open transaction. The reader leaves out aborted ones itself.
     Committed,
-    /// All acknowledged records as they are stored, including the hidden ones. Mirrors read at this level.
+    /// All acknowledged records as they are stored, including the hidden ones. Mirrors read at this
+    /// level.
     Stored,
 }
 
 impl Isolation {
-    /// The offset below which a consumer with this isolation level may read: the high watermark or a last stable offset.
+    /// The offset below which a consumer with this isolation level may read: the high watermark or
+    /// a last stable offset.
     #[must_use]
     pub fn readable_end(self, partition: &Partition) -> Offset {
         match self {
@@ -49,7 +51,8 @@ impl Isolation {
         }
     }
 
-    /// Whether a consumer with this isolation level must not get the records of this aborted transaction.
+    /// Whether a consumer with this isolation level must not get the records of this aborted
+    /// transaction.
     pub(crate) fn hides_aborted(self, transaction: &AbortedTransaction) -> bool {
         match self {
             Isolation::Uncommitted | Isolation::Stored => false,
@@ -59,7 +62,8 @@ impl Isolation {
         }
     }
 
-    /// Whether damage in the log may have destroyed a transaction marker that decides what a consumer with this isolation level gets.
+    /// Whether damage in the log may have destroyed a transaction marker that decides what a
+    /// consumer with this isolation level gets.
     pub(crate) fn may_miss_markers(self, log: &Log) -> bool {
         match self {
             Isolation::Uncommitted | Isolation::Stored => false,
@@ -86,16 +90,19 @@ pub struct FetchResult {
     pub log_start: Offset,
     /// Whether the size limit left out batches that the reader may see.
     pub is_size_limited: bool,
-    /// The slice holds only a stand-in: a transaction marker that moves the consumer past delayed records.
+    /// The slice holds only a stand-in: a transaction marker that moves the consumer past delayed
+    /// records.
     pub is_stand_in: bool,
-    /// The available bytes, up to the reader's limit. Includes part of the next batch if that did not fit.
+    /// The available bytes, up to the reader's limit. Includes part of the next batch if that did
+    /// not fit.
     pub bytes_available: usize,
     /// The offset is in an older segment than the high watermark.
     pub in_older_segment: bool,
 }
 
 impl FetchResult {
-    /// A result without batches and with the partition's current offsets, whatever the partition has at `offset`.
+    /// A result without batches and with the partition's current offsets, whatever the partition
+    /// has at `offset`.
     #[must_use]
     pub fn empty_for(partition: &Partition, offset: Offset) -> FetchResult {
         let last_stable = partition.last_stable_offset();
@@ -105,13 +112,16 @@ impl FetchResult {
         }
     }
 
-    /// Removes the batches without records that clients with old versions of Fetch cannot read, such as kafka-go: runs of empty batches, and the stand-in, which is a marker that moves a consumer past hidden records.
+    /// Removes the batches without records that clients with old versions of Fetch cannot read,
+    /// such as kafka-go: runs of empty batches, and the stand-in, which is a marker that moves a
+    /// consumer past hidden records.
     pub fn adapt_for_old_client(&mut self) {
         if !self.is_stand_in {
             return visible::collapse_empty_batches(&mut self.slice);
         }
 
-        // They would mistake the marker for a record. The leader remembers how far the hidden records go, and the next fetch continues there.
+        // They would mistake the marker for a record. The leader remembers how far the hidden
+        // records go, and the next fetch continues there.
         self.slice.regions.clear();
         self.in_older_segment = false;
         if !self.is_size_limited {
@@ -135,9 +145,12 @@ impl FetchResult {
     }
 }
 
-/// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves out delayed records that still wait.
+/// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves
+/// out delayed records that still wait.
 ///
-/// With [`FirstBatch::AnySize`], returns the first batch even if it is larger than `bytes_max`. With [`DiskWait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
+/// With [`FirstBatch::AnySize`], returns the first batch even if it is larger than `bytes_max`.
+/// With [`DiskWait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for
+/// the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
 pub fn read_for_consumer(
     downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
@@ -166,8 +179,8 @@ pub fn read_for_consumer(
     let high_watermark = partition.high_watermark();
     let log_start = partition.log_start_given_local(log.log_start());
     if offset < log_start || offset > high_watermark.max(log_start) {
-        // These records are not acknowledged yet. A consumer may have read them before a restart: they
-        // are acknowledged again in a moment.
+        // These records are not acknowledged yet. A consumer may have read them before a restart:
+        // they are acknowledged again in a moment.
         if offset > high_watermark && offset <= log.log_end() {
             return Ok(FetchResult::empty(offset, high_watermark, log_start));
         }
@@ -206,7 +219,8 @@ pub fn read_for_consumer(
         isolation,
         high_watermark,
     };
-    // Check for delayed delivery after the high watermark is read: the setting is older than any hidden record below it.
+    // Check for delayed delivery after the high watermark is read: the setting is older than any
+    // hidden record below it.
     let (VisibleSlice { slice, is_stand_in }, remote_object) =
         if partition.delays_delivery() && isolation != Isolation::Stored {
             reader.read_visible(offset)?
@@ -261,7 +275,8 @@ struct PartitionRead<'a> {
 }
 
 impl PartitionRead<'_> {
-    /// Reads batches as they are stored, from the local log or, below its start, from tiered storage. In that case, also returns the object that they come from.
+    /// Reads batches as they are stored, from the local log or, below its start, from tiered
+    /// storage. In that case, also returns the object that they come from.
     fn read_raw(
         &self,
         from: Offset,
@@ -297,8 +312,8 @@ impl PartitionRead<'_> {
                 }
 
                 if wait == DiskWait::Never {
-                    // Data from the bucket is not in a file, so it has to be copied. The threads for cold reads do that, which limits how
-                    // much is copied at a time.
+                    // Data from the bucket is not in a file, so it has to be copied. The threads
+                    // for cold reads do that, which limits how much is copied at a time.
                     return Err(PartitionReadError::NotInMemory);
                 }
 
@@ -316,7 +331,10 @@ impl PartitionRead<'_> {
         }
     }
 
-    /// Reads batches without the records that consumers must not see: delayed ones that still wait, and those of the broker's own aborted transactions. If all are hidden, the result is a stand-in, which is a marker that moves the consumer past them. Also returns the object in tiered storage, if the batches come from there.
+    /// Reads batches without the records that consumers must not see: delayed ones that still wait,
+    /// and those of the broker's own aborted transactions. If all are hidden, the result is a
+    /// stand-in, which is a marker that moves the consumer past them. Also returns the object in
+    /// tiered storage, if the batches come from there.
     fn read_visible(
         &self,
         from: Offset,
@@ -326,7 +344,8 @@ impl PartitionRead<'_> {
             return Err(PartitionReadError::NotInMemory);
         }
 
-        // The leader caches runs of hidden records, and skips them. It does so only for consumers, because an old client does not get the stand-in, and fetches the same offset again.
+        // The leader caches runs of hidden records, and skips them. It does so only for consumers,
+        // because an old client does not get the stand-in, and fetches the same offset again.
         let epoch = self.partition.leader_epoch();
         let is_consumer = matches!(
             self.isolation,
@@ -363,7 +382,9 @@ impl PartitionRead<'_> {
         Ok((visible_slice, remote_object))
     }
 
-    /// The broker's own aborted transactions in a slice, for a `read_uncommitted` client, which would not leave them out itself. Empty at any other isolation level. Sorted for [`is_aborted`].
+    /// The broker's own aborted transactions in a slice, for a `read_uncommitted` client, which
+    /// would not leave them out itself. Empty at any other isolation level. Sorted for
+    /// [`is_aborted`].
     fn aborted_to_hide(
         &self,
         slice: &LogSlice,
@@ -387,7 +408,8 @@ impl PartitionRead<'_> {
     }
 }
 
-/// The aborted transactions among `offsets`: from the object in tiered storage that has these records, or else from the log.
+/// The aborted transactions among `offsets`: from the object in tiered storage that has these
+/// records, or else from the log.
 fn aborted_transactions(
     log: &Log,
     remote_object: Option<&RemoteObject>,
@@ -417,7 +439,8 @@ pub(crate) fn to_read_error(error: &ReadError) -> PartitionReadError {
     }
 }
 
-/// Checks the current leader epoch that a client has sent (KIP-320), if any, against the partition's.
+/// Checks the current leader epoch that a client has sent (KIP-320), if any, against the
+/// partition's.
 pub fn check_leader_epoch(
     partition: &Partition,
     client_epoch: Option<LeaderEpoch>,
@@ -430,7 +453,8 @@ pub fn check_leader_epoch(
     }
 }
 
-/// Waits until one of the partitions has a committed record at the offset that is paired with it. This is the long poll of a fetch.
+/// Waits until one of the partitions has a committed record at the offset that is paired with it.
+/// This is the long poll of a fetch.
 pub async fn wait_for_records(partitions: &[(Arc<Partition>, Offset)]) {
     let long_poll = Arc::new(LongPollWaker::default());
     let waker = Waker::from(long_poll.clone());
@@ -446,8 +470,8 @@ pub async fn wait_for_records(partitions: &[(Arc<Partition>, Offset)]) {
     long_poll.0.notified().await;
 }
 
-/// The waker that a long poll registers with each partition once. The task may be woken for other reasons meanwhile, and then need
-/// not register again.
+/// The waker that a long poll registers with each partition once. The task may be woken for other
+/// reasons meanwhile, and then need not register again.
 #[derive(Debug, Default)]
 struct LongPollWaker(Notify);
 
@@ -457,7 +481,8 @@ impl Wake for LongPollWaker {
     }
 }
 
-/// Reads a byte range of a log into memory. With [`DiskWait::Never`], fails with `NotInMemory` unless the page cache has it.
+/// Reads a byte range of a log into memory. With [`DiskWait::Never`], fails with `NotInMemory`
+/// unless the page cache has it.
 pub fn load_region(region: &Region, wait: DiskWait) -> Result<Bytes, PartitionReadError> {
     let loaded = match wait {
         DiskWait::Allowed => region.load().map(Some),

@@ -1,4 +1,5 @@
-//! Logs and counts each time that a client meets a limit or is too old. A flood of them must not fill the disk with log lines.
+//! Logs and counts each time that a client meets a limit or is too old. A flood of them must not
+//! fill the disk with log lines.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -42,7 +43,8 @@ struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// Rate-limits log lines: returns true if `subject` was not logged in the current period, and that has had few lines. The subject then counts as logged.
+    /// Rate-limits log lines: returns true if `subject` was not logged in the current period, and
+    /// that has had few lines. The subject then counts as logged.
     fn should_log(&mut self, subject: &str) -> bool {
         if self.period_end.is_none_or(Deadline::has_passed) {
             self.logged.clear();
@@ -58,7 +60,8 @@ impl LogLimiter {
     }
 }
 
-/// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the text that names the limit.
+/// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the
+/// text that names the limit.
 #[cold]
 pub fn record_limit_hit(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();
@@ -83,7 +86,8 @@ pub fn count_limit_hit(protocol: &'static str, limit: &str) {
         .count += 1;
 }
 
-/// Counts a Kafka request whose version is no longer served, and logs it unless that was done recently. `request` names the API and its version.
+/// Counts a Kafka request whose version is no longer served, and logs it unless that was done
+/// recently. `request` names the API and its version.
 #[cold]
 pub fn record_outdated_client(peer: SocketAddr, client_id: &str, request: &str) {
     activity::drops::record(

@@ -1,8 +1,9 @@
-//! How a starting process registers with the controller: its addresses, its settings, and what its data directory has lost since the
-//! previous process.
+//! How a starting process registers with the controller: its addresses, its settings, and what its
+//! data directory has lost since the previous process.
 //!
-//! The loss is reported first, so that no replica is elected for records that it does not have. The data directory's record of the loss
-//! is cleared last, so that a crash in between reports it again.
+//! The loss is reported first, so that no replica is elected for records that it does not have. The
+//! data directory's record of the loss is cleared last, so that a crash in between reports it
+//! again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use config::BrokerConfig;
 /// How long a starting node waits before it tries again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// How long a node whose data directory was replaced waits for the controller to fence its previous process.
+/// How long a node whose data directory was replaced waits for the controller to fence its previous
+/// process.
 const PREVIOUS_PROCESS_FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a node's registration with the controller.
@@ -39,7 +41,9 @@ pub struct NodeRegistration {
     pub is_alone: bool,
 }
 
-/// Opens the log directories, and registers this process with the controller. First reports what the node may have lost since its last run, so that none of its replicas is elected for records that it lacks. Waits for the other nodes as long as there is no majority.
+/// Opens the log directories, and registers this process with the controller. First reports what
+/// the node may have lost since its last run, so that none of its replicas is elected for records
+/// that it lacks. Waits for the other nodes as long as there is no majority.
 pub async fn register_broker(
     env: &Env,
     quorum: &Quorum,
@@ -50,7 +54,8 @@ pub async fn register_broker(
     let node = NodeId(config.node_id);
     let image = quorum.image();
     let is_alone = quorum.is_alone();
-    // With relaxed durability, records are acknowledged before they are synced, so a crash can lose them.
+    // With relaxed durability, records are acknowledged before they are synced, so a crash can lose
+    // them.
     let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
     let loss = quorum.data_loss_report(is_relaxed);
     let has_lost_everything = loss == Some(DataLossReport::Everything);
@@ -85,8 +90,8 @@ pub async fn register_broker(
             .map(|directory| directory.id)
             .collect();
     } else if has_crashed && image.has_relaxed_topic(node, is_relaxed) {
-        // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
-        // logs.
+        // A node that is alone has no election to decide. It still reports the crash, because its
+        // consumers may be ahead of its relaxed logs.
         let loss = DataLossReport::Crash { is_relaxed };
         submit_with_previous_epoch(quorum, node, |previous_epoch| Operation::ReportLoss {
             node,
@@ -109,7 +114,8 @@ pub async fn register_broker(
         fenced: !is_alone,
     };
 
-    // With a new data directory, the previous process can still count as alive. Retry until the controller has fenced it.
+    // With a new data directory, the previous process can still count as alive. Retry until the
+    // controller has fenced it.
     let fence_deadline = env::clock::Deadline::after(if has_lost_everything {
         PREVIOUS_PROCESS_FENCE_TIMEOUT
     } else {
@@ -130,7 +136,8 @@ pub async fn register_broker(
         }
     };
 
-    // Only now does the data directory forget its loss, so that a crash before this reports it again.
+    // Only now does the data directory forget its loss, so that a crash before this reports it
+    // again.
     quorum.confirm_data_directory().await?;
     // A failure is ignored here, because a background task repeats the announcement.
     announce_settings(quorum, config).await;
@@ -160,7 +167,9 @@ pub async fn register_broker(
     })
 }
 
-/// Tells the controller this node's values of the settings that must be equal on all nodes. Also marks the cluster as secured if this node requires authentication. Returns false if that has to be tried again.
+/// Tells the controller this node's values of the settings that must be equal on all nodes. Also
+/// marks the cluster as secured if this node requires authentication. Returns false if that has to
+/// be tried again.
 async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let image = quorum.image();
     if needs_secured_flag(&image, config) {
@@ -179,12 +188,15 @@ async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
             .is_ok()
 }
 
-/// Whether this node requires authentication, and the metadata does not mark the cluster as secured yet.
+/// Whether this node requires authentication, and the metadata does not mark the cluster as secured
+/// yet.
 fn needs_secured_flag(image: &metadata::Image, config: &BrokerConfig) -> bool {
     config.security.has_authentication() && !image.policy().is_secured()
 }
 
-/// Repeats telling the controller this node's values of the settings that must be equal on all nodes, after each metadata change. Ends once the cluster has a value for each of them, and knows this node's.
+/// Repeats telling the controller this node's values of the settings that must be equal on all
+/// nodes, after each metadata change. Ends once the cluster has a value for each of them, and knows
+/// this node's.
 pub async fn announce_settings_until_agreed(node: Arc<Node>) {
     let mut applied = node.applied_version.subscribe();
     loop {
@@ -210,7 +222,9 @@ pub async fn announce_settings_until_agreed(node: Arc<Node>) {
     }
 }
 
-/// Submits an operation that names the node's previous broker epoch, and retries until the quorum's leader has decided it. `operation` builds it from that epoch, which is `None` for a node that has never registered.
+/// Submits an operation that names the node's previous broker epoch, and retries until the quorum's
+/// leader has decided it. `operation` builds it from that epoch, which is `None` for a node that
+/// has never registered.
 async fn submit_with_previous_epoch(
     quorum: &Quorum,
     node: NodeId,
@@ -219,8 +233,8 @@ async fn submit_with_previous_epoch(
     loop {
         let previous_epoch = quorum.image().broker(node).map(|broker| broker.epoch);
         match quorum.submit(operation(previous_epoch)).await {
-            // Retry if there is no leader, or the epoch is stale: an earlier attempt was carried out, or the node was removed
-            // meanwhile.
+            // Retry if there is no leader, or the epoch is stale: an earlier attempt was carried
+            // out, or the node was removed meanwhile.
             Ok(
                 Outcome::BrokerRegistered(Err(
                     ControllerError::StaleBrokerEpoch { .. }

@@ -2,11 +2,12 @@
 //!
 //! 1. The segments in which reads met damage are examined.
 //! 2. Each damaged range is overwritten with the batches of any replica that has them intact.
-//! 3. Where that is impossible, the replica is copied from scratch. Its files go only after an in-sync replica has checked all of
-//!    its own. If that is the only one in sync, they stay on the disk until the new copy is complete.
+//! 3. Where that is impossible, the replica is copied from scratch. Its files go only after an
+//!    in-sync replica has checked all of its own. If that is the only one in sync, they stay on the
+//!    disk until the new copy is complete.
 //!
-//! A replica that step 2 has not repaired resigns as leader. Readers wait meanwhile. They get an error, or skip the range, only once
-//! every other replica has answered that it cannot help.
+//! A replica that step 2 has not repaired resigns as leader. Readers wait meanwhile. They get an
+//! error, or skip the range, only once every other replica has answered that it cannot help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,13 +40,15 @@ enum AttemptOutcome {
     Repaired,
     /// Only a new copy can help.
     NeedsFullCopy,
-    /// A replica that might help has not responded, or the controller has rejected the request for now.
+    /// A replica that might help has not responded, or the controller has rejected the request for
+    /// now.
     RetryLater,
     /// No other replica has the records.
     Unrecoverable,
 }
 
-/// Starts a repair task for each replica of this node that reports damaged records, at most one per replica. A further report makes that task retry at once. Runs until the task is aborted.
+/// Starts a repair task for each replica of this node that reports damaged records, at most one per
+/// replica. A further report makes that task retry at once. Runs until the task is aborted.
 pub async fn run(replicas: Arc<Replicas>) {
     let mut tasks = JoinSet::supervised(&replicas.node.env.supervisor);
     let mut repairs_in_progress = BTreeMap::<_, Arc<Notify>>::new();
@@ -72,7 +75,8 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// The errors of the replicas whose logs cannot be opened, each with the replication factor of its partition.
+    /// The errors of the replicas whose logs cannot be opened, each with the replication factor of
+    /// its partition.
     #[must_use]
     pub fn open_failures(&self) -> Vec<(usize, LogError)> {
         let topics = self.topics.topics();
@@ -88,7 +92,8 @@ impl Replicas {
         self.repair_stats.repaired.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a log has damaged records. For a partition's only replica, also remembers that for the time when the log is closed.
+    /// Returns whether a log has damaged records. For a partition's only replica, also remembers
+    /// that for the time when the log is closed.
     pub(crate) fn record_damage_state(&self, replica: &Partition, log: &Log) -> bool {
         let key = (replica.id().topic_id, replica.id().index);
         let is_damaged = damaged_ranges(log).next().is_some();
@@ -101,7 +106,8 @@ impl Replicas {
         is_damaged
     }
 
-    /// The number of this node's replicas that are damaged now: those under repair, and those that are the only replica of their partition.
+    /// The number of this node's replicas that are damaged now: those under repair, and those that
+    /// are the only replica of their partition.
     #[must_use]
     pub fn damaged_count(&self) -> u64 {
         let topics = self.topics.topics();
@@ -134,7 +140,9 @@ struct ReplicaRepair {
 }
 
 impl ReplicaRepair {
-    /// Tries to repair a damaged replica from the others, with growing pauses, until it is intact or out of service. Each attempt overwrites the damaged ranges, and falls back to a copy from scratch. `permits` limits how many replicas are repaired at a time.
+    /// Tries to repair a damaged replica from the others, with growing pauses, until it is intact
+    /// or out of service. Each attempt overwrites the damaged ranges, and falls back to a copy from
+    /// scratch. `permits` limits how many replicas are repaired at a time.
     async fn run(self, permits: &Semaphore) {
         let mut backoff = RETRY_BACKOFF_MIN;
         let mut next_full_copy_at = Duration::ZERO;
@@ -155,7 +163,8 @@ impl ReplicaRepair {
                 unrepaired.lock().insert(key);
             }
 
-            // An attempt at a copy from scratch makes another node read its whole replica, so it is made less often.
+            // An attempt at a copy from scratch makes another node read its whole replica, so it is
+            // made less often.
             if outcome == AttemptOutcome::NeedsFullCopy && clock.monotonic() >= next_full_copy_at {
                 outcome = self.request_full_copy().await;
                 next_full_copy_at = clock.monotonic() + backoff * 4;
@@ -208,7 +217,9 @@ impl ReplicaRepair {
         nodes
     }
 
-    /// Finds the damaged offset ranges of this replica, and overwrites each with the batches of another replica. Marks those that no replica has as lost. Returns `RetryLater` if any range may still be repaired, and otherwise the worst outcome.
+    /// Finds the damaged offset ranges of this replica, and overwrites each with the batches of
+    /// another replica. Marks those that no replica has as lost. Returns `RetryLater` if any range
+    /// may still be repaired, and otherwise the worst outcome.
     async fn repair_damaged_ranges(&self) -> AttemptOutcome {
         let replica = self.replica.clone();
         let examine_log = move || {
@@ -254,7 +265,8 @@ impl ReplicaRepair {
         }
     }
 
-    /// Overwrites one damaged offset range, piece by piece, with batches from whichever other replica has them. If none can supply a piece, returns the most hopeful outcome among them.
+    /// Overwrites one damaged offset range, piece by piece, with batches from whichever other
+    /// replica has them. If none can supply a piece, returns the most hopeful outcome among them.
     async fn repair_range(&self, log: &Arc<Log>, damage: DamagedRange) -> AttemptOutcome {
         let id = self.replica.id();
         let mut repair = RangeRepair::new(damage.clone());
@@ -279,9 +291,11 @@ impl ReplicaRepair {
                 } else {
                     None
                 };
-                // The outer `None` means no response, and the inner one that the node cannot read these offsets.
+                // The outer `None` means no response, and the inner one that the node cannot read
+                // these offsets.
                 let Some(Some(bytes)) = response else {
-                    // A replica that has deleted these offsets, as this one has, is of use for a copy from scratch.
+                    // A replica that has deleted these offsets, as this one has, is of use for a
+                    // copy from scratch.
                     let is_below_log_start = missing.start < log.log_start();
                     best_outcome = best_outcome.min(if response.is_none() {
                         AttemptOutcome::RetryLater
@@ -303,7 +317,8 @@ impl ReplicaRepair {
                 repair = updated_repair;
                 match piece_outcome {
                     RepairOutcome::Incomplete => continue 'pieces,
-                    // The log rejects the other replica's batches, for example because they differ from the damaged ones.
+                    // The log rejects the other replica's batches, for example because they differ
+                    // from the damaged ones.
                     RepairOutcome::Rejected => best_outcome = AttemptOutcome::NeedsFullCopy,
                     RepairOutcome::RangeGone => return AttemptOutcome::RetryLater,
                     RepairOutcome::Complete => {
@@ -323,7 +338,9 @@ impl ReplicaRepair {
         }
     }
 
-    /// Has an in-sync replica verify its whole log, and then requests from the controller that this damaged replica copies the partition from scratch. Returns `Unrecoverable` if every other replica has responded that it is damaged or too short, and otherwise `RetryLater`.
+    /// Has an in-sync replica verify its whole log, and then requests from the controller that this
+    /// damaged replica copies the partition from scratch. Returns `Unrecoverable` if every other
+    /// replica has responded that it is damaged or too short, and otherwise `RetryLater`.
     async fn request_full_copy(&self) -> AttemptOutcome {
         let id = self.replica.id();
         let mut outcome = AttemptOutcome::Unrecoverable;
@@ -375,7 +392,8 @@ impl ReplicaRepair {
                         .repaired
                         .fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
-                    // The replica is retired by now, unless the controller has added it again in the same step.
+                    // The replica is retired by now, unless the controller has added it again in
+                    // the same step.
                     return AttemptOutcome::RetryLater;
                 }
                 Some(_) => {}

@@ -39,7 +39,8 @@ pub struct Replicas {
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
     pub downloads: RemoteLogCache,
-    /// Whether this node, and the followers of the tiered partitions that it leads, have found the cluster's marker object in their bucket.
+    /// Whether this node, and the followers of the tiered partitions that it leads, have found the
+    /// cluster's marker object in their bucket.
     pub(crate) bucket_markers: parking_lot::Mutex<BTreeMap<NodeId, MarkerState>>,
     /// The memory for requests and responses in flight.
     pub budget: Budget,
@@ -47,7 +48,8 @@ pub struct Replicas {
     pub repair_stats: RepairStats,
     /// Checks the schema ids of records for topics that demand schemas.
     pub schema_gate: SchemaGate,
-    /// Deletions of records are rejected until this monotonic time; see [`Replicas::block_deletions_for`].
+    /// Deletions of records are rejected until this monotonic time; see
+    /// [`Replicas::block_deletions_for`].
     pub(crate) deletions_blocked_until: parking_lot::Mutex<Duration>,
     pub(crate) pause: parking_lot::Mutex<Option<crate::pause_state::Pause>>,
 }
@@ -69,7 +71,8 @@ pub struct RepairStats {
 }
 
 impl Replicas {
-    /// Creates the node's replica manager. `bucket` is the tiered storage, if there is one. No partition is known until the metadata is applied.
+    /// Creates the node's replica manager. `bucket` is the tiered storage, if there is one. No
+    /// partition is known until the metadata is applied.
     #[must_use]
     pub fn new(node: Arc<Node>, log_dirs: LogDirs, bucket: Option<Bucket>) -> Replicas {
         let config = node.config();
@@ -106,7 +109,9 @@ impl Replicas {
         })
     }
 
-    /// Sends the changes of in-sync sets that this node's leaders want to the controller, like Kafka's `AlterPartition`. Tells a leader if its change has failed; a success arrives with the metadata. Runs until the task is aborted.
+    /// Sends the changes of in-sync sets that this node's leaders want to the controller, like
+    /// Kafka's `AlterPartition`. Tells a leader if its change has failed; a success arrives with
+    /// the metadata. Runs until the task is aborted.
     pub async fn send_isr_changes(self: Arc<Replicas>) {
         loop {
             let changes = self.replicator.next_isr_changes().await;
@@ -153,7 +158,8 @@ impl Replicas {
         self.log_dirs.close();
     }
 
-    /// This node's replica of a partition, for followers to read from. `None` for a replica that is out of service, so that one that changes its log directory is looked up again.
+    /// This node's replica of a partition, for followers to read from. `None` for a replica that is
+    /// out of service, so that one that changes its log directory is looked up again.
     pub fn active_replica(
         &self,
         topic: metadata::TopicId,
@@ -181,7 +187,8 @@ impl Replicas {
         }
     }
 
-    /// Opens the logs that were in use when the last process died, on several threads. So no request has to wait for their recovery later, and damage is reported now. It blocks.
+    /// Opens the logs that were in use when the last process died, on several threads. So no
+    /// request has to wait for their recovery later, and damage is reported now. It blocks.
     pub fn recover_unclean_logs(&self) {
         let partitions = self
             .topics

@@ -78,7 +78,8 @@ impl IoThrottle for CheckThrottle<'_> {
 }
 
 impl Replicas {
-    /// Registers the handlers for what other nodes, and this one, request about replicas over the link between nodes.
+    /// Registers the handlers for what other nodes, and this one, request about replicas over the
+    /// link between nodes.
     pub fn register_handlers(self: &Arc<Self>) {
         let link = self.node.link();
         link.serve(self, async |replicas: Arc<Self>, request, _| {
@@ -142,7 +143,8 @@ impl Replicas {
         });
     }
 
-    /// Requests the disk usage of a node and, with `with_sizes`, the sizes of its replicas. `None` if it does not respond in time.
+    /// Requests the disk usage of a node and, with `with_sizes`, the sizes of its replicas. `None`
+    /// if it does not respond in time.
     pub async fn fetch_disk_usage(
         self: &Arc<Self>,
         node: NodeId,
@@ -156,7 +158,8 @@ impl Replicas {
             .ok()?
     }
 
-    /// Has `node` read its whole replica of a partition. Returns true if it responds that it found no damage.
+    /// Has `node` read its whole replica of a partition. Returns true if it responds that it found
+    /// no damage.
     pub async fn verify_replica_on(
         self: &Arc<Self>,
         node: NodeId,
@@ -193,7 +196,8 @@ impl Replicas {
         sizes_by_topic
     }
 
-    /// Describes this node's storage: the total and free space of each working log directory, how many replicas were repaired or are damaged, and on request the size of each replica.
+    /// Describes this node's storage: the total and free space of each working log directory, how
+    /// many replicas were repaired or are damaged, and on request the size of each replica.
     fn handle_report_usage(&self, request: &ReportUsage) -> NodeUsage {
         let disks = self
             .log_dirs
@@ -223,7 +227,8 @@ impl Replicas {
         }
     }
 
-    /// Reads a whole local replica, and returns its log end offset if it is intact. `None` if it cannot be read or is damaged; damage is reported for repair.
+    /// Reads a whole local replica, and returns its log end offset if it is intact. `None` if it
+    /// cannot be read or is damaged; damage is reported for repair.
     fn verify_replica(&self, replica: &Arc<Partition>) -> Option<i64> {
         let log = replica.log().ok()?;
         let stop = StopSignal::default();
@@ -250,14 +255,16 @@ impl Replicas {
     }
 }
 
-/// The damaged ranges of a log that reach above its log start offset, so that a reader could still ask for them.
+/// The damaged ranges of a log that reach above its log start offset, so that a reader could still
+/// ask for them.
 pub(crate) fn damaged_ranges(log: &log::Log) -> impl Iterator<Item = log::DamagedRange> {
     log.damaged_ranges()
         .into_iter()
         .filter(|damage| damage.end_offset > damage.start_offset.max(log.log_start()))
 }
 
-/// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.
+/// Reads the first batches of `offsets`, with checksums verified, for the repair of another
+/// replica. `None` if they cannot be read.
 fn read_verified_batches(
     replica: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,

@@ -1,8 +1,10 @@
-//! Keeps records out of a topic that demands schemas, unless they carry an id of its subject. Payloads are not decoded.
-//! Every write of a client passes here, so the gate also checks that no key reaches into the MQTT topics of another mapping.
+//! Keeps records out of a topic that demands schemas, unless they carry an id of its subject.
+//! Payloads are not decoded. Every write of a client passes here, so the gate also checks that no
+//! key reaches into the MQTT topics of another mapping.
 //!
-//! The node caches the ids of each subject. It rejects an id only after a new lookup in the registry, so a producer can use
-//! a schema as soon as it is registered. A deletion returns once all live nodes have expired their caches.
+//! The node caches the ids of each subject. It rejects an id only after a new lookup in the
+//! registry, so a producer can use a schema as soon as it is registered. A deletion returns once
+//! all live nodes have expired their caches.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -20,10 +22,12 @@ use crate::mqtt_key_check;
 use crate::node::Node;
 use crate::topic_table::Topic;
 
-/// How long the cached ids of a subject are trusted. That matters only for a node that has missed a deletion.
+/// How long the cached ids of a subject are trusted. That matters only for a node that has missed a
+/// deletion.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not respond.
+/// A request to the registry for the schema ids of a subject. It yields `None` if the registry does
+/// not respond.
 pub type SchemaIdLookup = Pin<Box<dyn Future<Output = Option<Vec<SchemaId>>> + Send>>;
 
 /// Checks the schema ids of produced records, with a cache of the ids of each subject.
@@ -31,7 +35,8 @@ pub struct SchemaGate {
     node: Arc<Node>,
     registry_lookup: OnceLock<Box<dyn Fn(String) -> SchemaIdLookup + Send + Sync>>,
     cache: Mutex<HashMap<String, CachedSchemaIds>>,
-    /// Counts the schema deletions that this node has heard of. A response of the registry from before one is not cached.
+    /// Counts the schema deletions that this node has heard of. A response of the registry from
+    /// before one is not cached.
     deletion_count: AtomicU64,
 }
 
@@ -50,14 +55,16 @@ struct CachedSchemaIds {
 /// A record whose key or value lacks a schema id of the topic's subject.
 struct SchemaViolation {
     fault: RejectedRecord,
-    /// Whether the record has some schema id, which may have been registered since the cache was filled.
+    /// Whether the record has some schema id, which may have been registered since the cache was
+    /// filled.
     has_schema_id: bool,
 }
 
 /// Why the [`SchemaGate`] does not let records pass.
 #[derive(Debug)]
 pub enum SchemaCheckError {
-    /// A record has no schema id of the topic's subject, or its key makes an MQTT topic that is mapped elsewhere.
+    /// A record has no schema id of the topic's subject, or its key makes an MQTT topic that is
+    /// mapped elsewhere.
     Rejected(AppendError),
     /// The registry does not respond. The producer should try again.
     RegistryUnavailable,
@@ -73,7 +80,8 @@ impl SchemaCheckError {
 }
 
 impl SchemaGate {
-    /// Sets the function that fetches the schema ids of a subject from the registry. Only the first call has an effect.
+    /// Sets the function that fetches the schema ids of a subject from the registry. Only the first
+    /// call has an effect.
     pub fn set_registry_lookup(
         &self,
         lookup: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static,
@@ -81,7 +89,8 @@ impl SchemaGate {
         let _ = self.registry_lookup.set(Box::new(lookup));
     }
 
-    /// Expires the cached schema ids of `subject` on all live nodes, so that they fetch them from the registry again.
+    /// Expires the cached schema ids of `subject` on all live nodes, so that they fetch them from
+    /// the registry again.
     pub async fn expire_everywhere(&self, subject: String) {
         self.node
             .broadcast_to_live_nodes(&ExpireSubject(subject))
@@ -116,7 +125,8 @@ fn sides_requiring_schema(topic: &Topic) -> impl Iterator<Item = RecordSide> + u
 }
 
 impl SchemaGate {
-    /// Creates the check of schema ids with an empty cache. It cannot reach the registry until its lookup is set.
+    /// Creates the check of schema ids with an empty cache. It cannot reach the registry until its
+    /// lookup is set.
     pub(crate) fn new(node: Arc<Node>) -> SchemaGate {
         SchemaGate {
             node,
@@ -126,7 +136,8 @@ impl SchemaGate {
         }
     }
 
-    /// Whether the batches pass with the cached schema ids alone, so that they may be appended without [`SchemaGate::check`].
+    /// Whether the batches pass with the cached schema ids alone, so that they may be appended
+    /// without [`SchemaGate::check`].
     #[must_use]
     pub fn passes_from_cache(&self, topic: &Topic, batches: &[u8]) -> bool {
         self.misrouted_record(topic, batches).is_none()
@@ -137,14 +148,17 @@ impl SchemaGate {
             })
     }
 
-    /// The first record whose key would publish to an MQTT topic that is mapped to another log topic.
+    /// The first record whose key would publish to an MQTT topic that is mapped to another log
+    /// topic.
     fn misrouted_record(&self, topic: &Topic, batches: &[u8]) -> Option<RejectedRecord> {
         let config = self.node.config();
         let decompressed_bytes_max = topic.config().log.decompressed_bytes_max;
         mqtt_key_check::find_misrouted_record(&config, &topic.name, decompressed_bytes_max, batches)
     }
 
-    /// Checks that each record of the batches has a schema id of the topic's subject, if the topic requires that. Fetches the ids from the schema registry unless the cache lets the records pass. While the registry does not respond, the ids that it has confirmed before still pass.
+    /// Checks that each record of the batches has a schema id of the topic's subject, if the topic
+    /// requires that. Fetches the ids from the schema registry unless the cache lets the records
+    /// pass. While the registry does not respond, the ids that it has confirmed before still pass.
     pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), SchemaCheckError> {
         if self.passes_from_cache(topic, batches) {
             return Ok(());
@@ -212,7 +226,8 @@ impl SchemaGate {
     }
 }
 
-/// Checks that the key or the value, as `side` says, of each record in the batches `bytes` has one of the `allowed` schema ids. Fails with the first record that does not.
+/// Checks that the key or the value, as `side` says, of each record in the batches `bytes` has one
+/// of the `allowed` schema ids. Fails with the first record that does not.
 fn check_schema_ids(
     topic: &Topic,
     side: RecordSide,
@@ -228,7 +243,8 @@ fn check_schema_ids(
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
 
-    // A damaged batch ends the check. The log rejects it, with an error that makes the producer send it again.
+    // A damaged batch ends the check. The log rejects it, with an error that makes the producer
+    // send it again.
     for batch in batches(bytes)
         .map_while(Result::ok)
         .take_while(|batch| batch.check_crc().is_ok())
@@ -263,7 +279,8 @@ fn check_schema_ids(
     Ok(())
 }
 
-/// The schema id of a record's key or value, from a header or else from the start of the data. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an id.
+/// The schema id of a record's key or value, from a header or else from the start of the data. The
+/// outer `None` is for null, which needs no schema, and `Some(None)` for data without an id.
 fn schema_id_of(record: &Record<'_>, side: RecordSide) -> Option<Option<SchemaId>> {
     let bytes = if side == RecordSide::Key {
         record.key

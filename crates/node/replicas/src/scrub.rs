@@ -1,5 +1,5 @@
-//! Looks for damaged records, with one thread for each log directory: at once where a read met damage, and
-//! in a slow pass over all logs.
+//! Looks for damaged records, with one thread for each log directory: at once where a read met
+//! damage, and in a slow pass over all logs.
 //!
 //! The threads yield to all other work ([`crate::throttle`]), and the slow pass reads at most
 //! `log.scrub.bytes.per.second`. A closed log is opened for the check and closed again.
@@ -56,7 +56,8 @@ impl ScrubThreads {
         }
     }
 
-    /// Stops the scrub threads and waits for them. Then saves their progress for the next process, in each of `dirs` that has not failed.
+    /// Stops the scrub threads and waits for them. Then saves their progress for the next process,
+    /// in each of `dirs` that has not failed.
     pub fn stop<'a>(&self, dirs: impl Iterator<Item = &'a Arc<LogDir>>) {
         for state in &self.directories {
             state.stop.stop();
@@ -105,7 +106,8 @@ pub fn start(scrub: &ScrubThreads, replicas: &Arc<Replicas>) {
         .collect();
 }
 
-/// The loop of the thread that looks for damaged records in the log directory with this index. Ends when the node stops.
+/// The loop of the thread that looks for damaged records in the log directory with this index. Ends
+/// when the node stops.
 fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index: usize) {
     env::thread::lower_priority();
     let mut pause = Duration::ZERO;
@@ -120,7 +122,9 @@ fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index:
     }
 }
 
-/// One step of the search for damaged records in a log directory. Examines the segments in which a read has failed. Then verifies the next partitions of the periodic pass over all logs, if one is due. Returns how long to wait before the next step.
+/// One step of the search for damaged records in a log directory. Examines the segments in which a
+/// read has failed. Then verifies the next partitions of the periodic pass over all logs, if one is
+/// due. Returns how long to wait before the next step.
 fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
@@ -171,7 +175,8 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
                 .record_checked(id.topic_id.0, id.index, report),
             Err(ScrubError::Stopped) => break,
             Err(ScrubError::Storage(error)) => {
-                // `Closed` means that the topic was deleted, or that the failure was already reported.
+                // `Closed` means that the topic was deleted, or that the failure was already
+                // reported.
                 if !matches!(error, LogError::Closed) {
                     tracing::warn!(
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
@@ -187,7 +192,8 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
     Duration::ZERO
 }
 
-/// Examines the segments in which reads met damage, and requests its repair. Consumers wait for that, so the rate limit of the periodic scrub does not apply.
+/// Examines the segments in which reads met damage, and requests its repair. Consumers wait for
+/// that, so the rate limit of the periodic scrub does not apply.
 fn examine_suspects(state: &DirScrubState, replicas: &Replicas, dir: &LogDir) {
     if dir.scrub_suspect_segments(&Throttle::new(
         &state.stop,
@@ -216,7 +222,8 @@ fn report_if_damaged(replicas: &Replicas, partition: &Arc<Partition>, log: &log:
     }
 }
 
-/// Verifies all records of a partition, and reports any damage for repair. Closes the log again if it was closed before, and nobody has written to it meanwhile.
+/// Verifies all records of a partition, and reports any damage for repair. Closes the log again if
+/// it was closed before, and nobody has written to it meanwhile.
 fn scrub_partition(
     replicas: &Replicas,
     dir: &LogDir,

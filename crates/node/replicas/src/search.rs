@@ -1,9 +1,11 @@
 //! Searches one partition for the records that have a key or an id, a step at a time.
 //!
-//! The log's index says where such records may be. Each is read and compared, so the index never decides. Markers,
-//! hidden records and the aborted ones that the reader's isolation excludes are no results.
+//! The log's index says where such records may be. Each is read and compared, so the index never
+//! decides. Markers, hidden records and the aborted ones that the reader's isolation excludes are
+//! no results.
 //!
-//! Invariant: a step returns every match between where it began and where it stopped, and it always makes progress.
+//! Invariant: a step returns every match between where it began and where it stopped, and it always
+//! makes progress.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -35,7 +37,8 @@ const MATCHES_MAX: usize = 4_096;
 /// The size of a read where the index does not help.
 const SCAN_READ_BYTES: usize = 64 << 10;
 
-/// A log can only be read forwards. So a scan reads windows, which grow until they have about this size.
+/// A log can only be read forwards. So a scan reads windows, which grow until they have about this
+/// size.
 const WINDOW_TARGET_BYTES: usize = 256 << 10;
 
 /// The offsets in the first window.
@@ -43,7 +46,8 @@ const FIRST_WINDOW_OFFSETS: i64 = 16;
 
 /// A search of a partition for the records with a key or a header value.
 pub struct RecordSearch<'a> {
-    /// The key or header value that the index is asked for. Without one, the search reads all records.
+    /// The key or header value that the index is asked for. Without one, the search reads all
+    /// records.
     pub index_term: Option<&'a [u8]>,
     /// An offset that may match although the index does not have the term for it.
     pub extra_offset: Option<Offset>,
@@ -81,7 +85,9 @@ struct ScanWindow {
 }
 
 impl RecordSearch<'_> {
-    /// Searches the beginning of `offsets` for matching records, or their end if the search goes backwards. Reads a limited amount, and returns the matches with the offsets that remain. Waits for the disk, but not for tiered storage.
+    /// Searches the beginning of `offsets` for matching records, or their end if the search goes
+    /// backwards. Reads a limited amount, and returns the matches with the offsets that remain.
+    /// Waits for the disk, but not for tiered storage.
     pub fn search_step(
         &self,
         downloads: &RemoteLogCache,
@@ -91,14 +97,17 @@ impl RecordSearch<'_> {
         loop {
             let local_start = partition.local_start();
             let step = self.try_search_step(downloads, partition, offsets.clone())?;
-            // Repeat the step if records have left the disk meanwhile, because the index has forgotten them.
+            // Repeat the step if records have left the disk meanwhile, because the index has
+            // forgotten them.
             if partition.remote_log().is_none() || partition.local_start() == local_start {
                 return Ok(step);
             }
         }
     }
 
-    /// One attempt at a step of the search of `offsets`. Among the local records, scans those that the key index names as candidates. In tiered storage, which has no index, scans all. Stops when the step has enough matches or has read its limit.
+    /// One attempt at a step of the search of `offsets`. Among the local records, scans those that
+    /// the key index names as candidates. In tiered storage, which has no index, scans all. Stops
+    /// when the step has enough matches or has read its limit.
     fn try_search_step(
         &self,
         downloads: &RemoteLogCache,
@@ -193,7 +202,9 @@ impl RecordSearch<'_> {
         self.limit.clamp(1, MATCHES_MAX)
     }
 
-    /// Scans `range` in windows of offsets, adds its matches to `step`, and moves the step past it. A window grows while it reads little, and shrinks otherwise. Returns false if the step has reached a limit before the end of the range.
+    /// Scans `range` in windows of offsets, adds its matches to `step`, and moves the step past it.
+    /// A window grows while it reads little, and shrinks otherwise. Returns false if the step has
+    /// reached a limit before the end of the range.
     fn scan_range(
         &self,
         source: ScanSource<'_>,
@@ -226,8 +237,8 @@ impl RecordSearch<'_> {
             };
 
             if self.direction == Direction::Backward && window.offsets.end < requested.end {
-                // The records have become larger, so the window ended before the newest of them. Discard it, and retry with a smaller
-                // one.
+                // The records have become larger, so the window ended before the newest of them.
+                // Discard it, and retry with a smaller one.
                 next_window_len = (window_len / 16).max(1);
                 continue;
             }
@@ -239,7 +250,9 @@ impl RecordSearch<'_> {
         }
     }
 
-    /// Moves the matches of a scanned window into `step`, in the order of the search, and removes the window's offsets from those that remain. Returns false if the step has reached its limit on matches before the window's end.
+    /// Moves the matches of a scanned window into `step`, in the order of the search, and removes
+    /// the window's offsets from those that remain. Returns false if the step has reached its limit
+    /// on matches before the window's end.
     fn take_matches(&self, window: ScanWindow, step: &mut SearchStep) -> bool {
         let mark_searched =
             |remaining: &mut Range<Offset>, searched: Range<Offset>| match self.direction {
@@ -260,7 +273,10 @@ impl RecordSearch<'_> {
         true
     }
 
-    /// Reads the batches that cover the offsets `requested`, or the first of them if they are large, from the local log or from tiered storage. Collects their matching records anywhere in `remaining`, so that a batch with many records is read only once. Skips transaction markers and the aborted records that the isolation level hides.
+    /// Reads the batches that cover the offsets `requested`, or the first of them if they are
+    /// large, from the local log or from tiered storage. Collects their matching records anywhere
+    /// in `remaining`, so that a batch with many records is read only once. Skips transaction
+    /// markers and the aborted records that the isolation level hides.
     fn scan_window(
         &self,
         source: ScanSource<'_>,
@@ -350,7 +366,9 @@ impl RecordSearch<'_> {
         Ok(window)
     }
 
-    /// Adds the matching records of a batch whose offsets lie in `remaining` to `window`. Delayed records that still wait are left out. If there are too many matches, keeps those that come first in the search's direction.
+    /// Adds the matching records of a batch whose offsets lie in `remaining` to `window`. Delayed
+    /// records that still wait are left out. If there are too many matches, keeps those that come
+    /// first in the search's direction.
     fn collect_matches(
         &self,
         batch: &Batch<'_>,

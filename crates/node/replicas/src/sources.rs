@@ -17,7 +17,8 @@ pub const FILTERED_READ_BYTES_MAX: usize = 1 << 20;
 /// A read ends once it has decompressed this much.
 const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 
-/// Whether a consumer may see the record with these headers. A dead letter lists the topics that it was copied from, and `filter` must deny none of them.
+/// Whether a consumer may see the record with these headers. A dead letter lists the topics that it
+/// was copied from, and `filter` must deny none of them.
 pub fn are_sources_allowed<'a>(
     filter: &DeadLetterFilter,
     headers: impl Iterator<Item = Header<'a>>,
@@ -25,7 +26,9 @@ pub fn are_sources_allowed<'a>(
     source_topics(headers).all(|source| source != UNKNOWN_SOURCE && !filter.denies(source))
 }
 
-/// Removes the dead letters from a fetch result that were copied from topics which the consumer may not read, according to `filter`. `from` is the fetch offset. If no record remains, the result is a stand-in: a marker that moves the consumer past them. Waits for the disk.
+/// Removes the dead letters from a fetch result that were copied from topics which the consumer may
+/// not read, according to `filter`. `from` is the fetch offset. If no record remains, the result is
+/// a stand-in: a marker that moves the consumer past them. Waits for the disk.
 pub fn remove_denied_dead_letters(
     mut fetched: FetchResult,
     from: Offset,
@@ -70,7 +73,8 @@ pub fn remove_denied_dead_letters(
     Ok(fetched)
 }
 
-/// Appends `batch` to `visible`, without the dead letters from topics that `filter` denies. Returns the number of bytes that it has decompressed.
+/// Appends `batch` to `visible`, without the dead letters from topics that `filter` denies. Returns
+/// the number of bytes that it has decompressed.
 fn append_allowed_records(
     visible: &mut Vec<u8>,
     batch: &Batch<'_>,

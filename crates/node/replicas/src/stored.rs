@@ -1,4 +1,5 @@
-//! Reads batches as they are stored, from either tier, for a backup. Hidden and aborted records are among them.
+//! Reads batches as they are stored, from either tier, for a backup. Hidden and aborted records are
+//! among them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub struct StoredBatches {
     pub start: i64,
     /// The high watermark.
     pub end: i64,
-    /// Compaction has dropped records only in favour of ones that were committed before this offset.
+    /// Compaction has dropped records only in favour of ones that were committed before this
+    /// offset.
     pub compacted_end: i64,
     /// The offsets before the batches that no replica has intact.
     pub damaged: Option<Range<i64>>,
@@ -57,7 +59,8 @@ pub struct StoredBatches {
 }
 
 impl Replicas {
-    /// Rejects deletions of records and begins no compaction for `duration`, because a backup still needs the records.
+    /// Rejects deletions of records and begins no compaction for `duration`, because a backup still
+    /// needs the records.
     pub fn block_deletions_for(&self, duration: Duration) {
         *self.deletions_blocked_until.lock() = self.node.env.clock.monotonic() + duration;
     }
@@ -68,7 +71,8 @@ impl Replicas {
         self.node.env.clock.monotonic() < *self.deletions_blocked_until.lock()
     }
 
-    /// Records in the metadata that a backup is complete, and covers the cluster as it was at `time_ms`.
+    /// Records in the metadata that a backup is complete, and covers the cluster as it was at
+    /// `time_ms`.
     pub async fn record_backup(&self, time_ms: i64) -> Result<(), String> {
         tiers::submit_tier_change(
             &self.node,
@@ -77,9 +81,12 @@ impl Replicas {
         .await
     }
 
-    /// Reads batches from `from` on for a backup, as the leader and exactly as they are stored. Then pauses as long as the disk's budget for background work demands.
+    /// Reads batches from `from` on for a backup, as the leader and exactly as they are stored.
+    /// Then pauses as long as the disk's budget for background work demands.
     ///
-    /// `last` is the final batch of the backup's copy. It is compared with the log if that may have been truncated since, and always if the copy `is_old`, because the rollback of a disk to a snapshot leaves no trace.
+    /// `last` is the final batch of the backup's copy. It is compared with the log if that may have
+    /// been truncated since, and always if the copy `is_old`, because the rollback of a disk to a
+    /// snapshot leaves no trace.
     #[env::boxed]
     pub async fn read_for_backup(
         &self,
@@ -127,9 +134,12 @@ impl Replicas {
     }
 }
 
-/// Reads the committed batches from `from` on as they are stored, from the local log or tiered storage, for a backup. Skips damaged offsets that no replica can repair, and names them in the result.
+/// Reads the committed batches from `from` on as they are stored, from the local log or tiered
+/// storage, for a backup. Skips damaged offsets that no replica can repair, and names them in the
+/// result.
 ///
-/// With `batch_to_verify`, first checks that the batch before `from` is that one. If not, the log has diverged from the backup, and no batches are returned.
+/// With `batch_to_verify`, first checks that the batch before `from` is that one. If not, the log
+/// has diverged from the backup, and no batches are returned.
 fn read_stored_batches(
     downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
@@ -162,7 +172,8 @@ fn read_stored_batches(
     let end = partition.high_watermark();
     let batches_at = |offset: Offset, bytes_max| {
         let slice = match log.read(offset, end, bytes_max) {
-            // The records were deleted meanwhile. The caller retries after this error, and learns the new start offset.
+            // The records were deleted meanwhile. The caller retries after this error, and learns
+            // the new start offset.
             Err(ReadError::OutOfRange { .. }) if offset < partition.log_start() => {
                 return Err(PartitionError::HighWatermarkUnknown.into());
             }

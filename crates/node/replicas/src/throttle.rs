@@ -1,8 +1,8 @@
 //! Throttles background threads, and stops them.
 //!
-//! After each step, a thread waits until its rate and the budget of its disk allow the next one. While producers write, it
-//! waits at least as long as the step took, so that they have half of the processor and disk time. A thread stops after its
-//! current step.
+//! After each step, a thread waits until its rate and the budget of its disk allow the next one.
+//! While producers write, it waits at least as long as the step took, so that they have half of the
+//! processor and disk time. A thread stops after its current step.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ impl StopSignal {
         self.changed.notify_all();
     }
 
-    /// Sleeps for `duration`, or until the stop signal. Returns true if the thread may go on, and false if it has to stop.
+    /// Sleeps for `duration`, or until the stop signal. Returns true if the thread may go on, and
+    /// false if it has to stop.
     pub fn sleep_unless_stopped(&self, duration: Duration) -> bool {
         let mut is_stopped = self.is_stopped.lock();
         if !*is_stopped && !duration.is_zero() {
@@ -67,7 +68,9 @@ impl<'a> Throttle<'a> {
         }
     }
 
-    /// How long a background thread has to sleep after a step that processed `bytes` in `work_time`. That is the longest of what the rate limit demands, what the disk's budget for background work demands, and, while producers write, the step's own time up to `YIELD_MAX`.
+    /// How long a background thread has to sleep after a step that processed `bytes` in
+    /// `work_time`. That is the longest of what the rate limit demands, what the disk's budget for
+    /// background work demands, and, while producers write, the step's own time up to `YIELD_MAX`.
     fn pause_after_step(&self, bytes: u64, work_time: Duration) -> Duration {
         let disk_budget = self.dir.disk_budget();
         let now = self.env.clock.monotonic();
@@ -89,7 +92,8 @@ fn duration_at_rate(bytes: u64, bytes_per_second: f64) -> Duration {
 }
 
 impl IoThrottle for Throttle<'_> {
-    /// Sleeps after a step of `bytes` for as long as the limits demand. Returns false if the thread has to stop.
+    /// Sleeps after a step of `bytes` for as long as the limits demand. Returns false if the thread
+    /// has to stop.
     fn continue_after(&self, bytes: u64) -> bool {
         let work_time = self
             .env

@@ -1,13 +1,17 @@
-//! Tiered storage: the leader of a partition moves its old records to the bucket (docs/design/tiers.md).
+//! Tiered storage: the leader of a partition moves its old records to the bucket
+//! (docs/design/tiers.md).
 //!
-//! Each iteration compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would need.
-//! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
-//! controller's node and after a grace period. [`reads`] serves consumers, and [`check_schema_ids`] looks for lost objects. While
-//! `remote.storage.read.only` is set, an iteration changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
-//! another cluster has uploaded under the same prefix, and [`location`] if a data directory runs on another host or path.
-//! [`marker`] keeps uploaded records on the disks while a replica has another bucket.
+//! Each iteration compares the logs with the metadata, and does what is missing. It remembers
+//! nothing that a new leader would need. [`uploads`] stores objects, [`retention`] moves the log
+//! start offset, and [`sweep`] deletes the objects below it, on the controller's node and after a
+//! grace period. [`reads`] serves consumers, and [`check_schema_ids`] looks for lost objects. While
+//! `remote.storage.read.only` is set, an iteration changes nothing in the bucket or in the
+//! metadata. [`ahead`] pauses the deletions if another cluster has uploaded under the same prefix,
+//! and [`location`] if a data directory runs on another host or path. [`marker`] keeps uploaded
+//! records on the disks while a replica has another bucket.
 //!
-//! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
+//! Invariant: a segment is deleted only below the end that the metadata has, and an object only
+//! below the start there.
 
 mod ahead;
 mod check;
@@ -45,7 +49,8 @@ use crate::replicas::Replicas;
 
 /// Partitions that an iteration works on at the same time.
 const CONCURRENT_PARTITIONS_MAX: usize = 4;
-/// The most objects that are uploaded at a time. Each takes twice its size in memory, because it is read back.
+/// The most objects that are uploaded at a time. Each takes twice its size in memory, because it is
+/// read back.
 const CONCURRENT_UPLOADS_MAX: usize = 6;
 
 /// The background work of tiered storage on one node.
@@ -75,7 +80,8 @@ struct PartitionPrefix<'a> {
 struct TieringJob {
     partition: Arc<Partition>,
     leader_partition: PartitionAtEpoch,
-    /// Which generation of the topic's objects the work is for. Each has its own prefix in the bucket.
+    /// Which generation of the topic's objects the work is for. Each has its own prefix in the
+    /// bucket.
     generation: u32,
     state: JobState,
     /// Whether the iteration has left records that can be uploaded at once.
@@ -98,7 +104,8 @@ enum TieringError {
     Log(String),
     #[error("a topic with delays uploads nothing until all its replicas are in sync")]
     WaitingForReplicas,
-    /// A transient failure: the partition has changed meanwhile, or the quorum is unavailable. Other parts of the node report that.
+    /// A transient failure: the partition has changed meanwhile, or the quorum is unavailable.
+    /// Other parts of the node report that.
     #[error("{0}")]
     Transient(String),
 }
@@ -118,7 +125,8 @@ impl Tiers {
         }
     }
 
-    /// Uploads records to tiered storage and deletes expired objects there, until the task is aborted. Without a bucket, it returns at once.
+    /// Uploads records to tiered storage and deletes expired objects there, until the task is
+    /// aborted. Without a bucket, it returns at once.
     #[env::boxed]
     pub async fn run(self: Arc<Tiers>) {
         let Some(bucket) = self.replicas.downloads.bucket() else {
@@ -127,7 +135,9 @@ impl Tiers {
         futures_util::future::join(self.run_sweep_loop(bucket), self.run_upload_loop(bucket)).await;
     }
 
-    /// The upload loop of tiered storage: works on all tiered partitions that this node leads, and updates the health status. Sleeps between two iterations unless a partition has more to upload. Each partition's state is carried over to the next iteration.
+    /// The upload loop of tiered storage: works on all tiered partitions that this node leads, and
+    /// updates the health status. Sleeps between two iterations unless a partition has more to
+    /// upload. Each partition's state is carried over to the next iteration.
     async fn run_upload_loop(&self, bucket: &Bucket) {
         let mut job_states = HashMap::new();
         loop {
@@ -155,7 +165,9 @@ impl Tiers {
         !self.node().config().remote.is_read_only
     }
 
-    /// Creates a job for each partition with tiered storage that this node leads. It gets the state that the last iteration has left for it in `job_states`, unless the topic's objects have begun a new generation.
+    /// Creates a job for each partition with tiered storage that this node leads. It gets the state
+    /// that the last iteration has left for it in `job_states`, unless the topic's objects have
+    /// begun a new generation.
     fn create_jobs(
         &self,
         job_states: &mut HashMap<(PartitionId, u32), JobState>,
@@ -194,7 +206,8 @@ impl Tiers {
         jobs
     }
 
-    /// One iteration of tiered storage: measures how much each partition has to upload, and then works on the partitions, a few at a time. Returns the most serious error, if any.
+    /// One iteration of tiered storage: measures how much each partition has to upload, and then
+    /// works on the partitions, a few at a time. Returns the most serious error, if any.
     async fn run_iteration(
         &self,
         bucket: &Bucket,
@@ -205,7 +218,8 @@ impl Tiers {
             results.push(self.measure_backlog(job).await);
         }
 
-        // The metadata has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
+        // The metadata has the read-only setting of a copied cluster before this node's
+        // configuration does, so wait until it is applied.
         self.node().wait_until_applied().await;
         let may_write = self.may_write_bucket();
         results.extend(
@@ -250,7 +264,10 @@ impl Tiers {
             .max_by_key(|error| !matches!(error, TieringError::Transient(_)))
     }
 
-    /// Returns the id of the cluster's prefix in the bucket, after checking that the bucket has the cluster's marker object. Fails if it does not, because this node then has the wrong bucket. If the cluster has no prefix yet, either creates one with its marker or returns `None`, as `if_missing` says.
+    /// Returns the id of the cluster's prefix in the bucket, after checking that the bucket has the
+    /// cluster's marker object. Fails if it does not, because this node then has the wrong bucket.
+    /// If the cluster has no prefix yet, either creates one with its marker or returns `None`, as
+    /// `if_missing` says.
     async fn verify_cluster_prefix(
         &self,
         bucket: &Bucket,
@@ -299,7 +316,8 @@ impl Tiers {
         }
     }
 
-    /// Does one iteration of tiered storage for a partition: rebuilds its manifest (the list of its objects) if that is lost, applies retention, uploads records, and looks for lost objects.
+    /// Does one iteration of tiered storage for a partition: rebuilds its manifest (the list of its
+    /// objects) if that is lost, applies retention, uploads records, and looks for lost objects.
     #[env::boxed]
     async fn process_partition(
         &self,
@@ -317,7 +335,8 @@ impl Tiers {
         );
         let prefix = self.replicas.downloads.partition(&prefix_name)?;
         if !self.may_write_bucket() {
-            // Another cluster may upload meanwhile, so look for unknown uploads again once this one may write.
+            // Another cluster may upload meanwhile, so look for unknown uploads again once this one
+            // may write.
             job.state.has_checked_unknown_uploads = false;
             return self.repair_manifest_in_memory(job, &prefix).await;
         }
@@ -351,7 +370,8 @@ impl Tiers {
         retention_result.and(self.check_for_lost_objects(job, &prefix).await)
     }
 
-    /// Commits `remote` to the metadata as the partition's new state in tiered storage, provided that `previous` is still the current one.
+    /// Commits `remote` to the metadata as the partition's new state in tiered storage, provided
+    /// that `previous` is still the current one.
     async fn commit_remote_state(
         &self,
         job: &TieringJob,
@@ -374,7 +394,8 @@ impl Tiers {
         .map_err(TieringError::Transient)
     }
 
-    /// Runs `work` with a partition's log, on a thread that may wait for the disk. Its failure counts as transient if the leader epoch has changed or the log was closed meanwhile.
+    /// Runs `work` with a partition's log, on a thread that may wait for the disk. Its failure
+    /// counts as transient if the leader epoch has changed or the log was closed meanwhile.
     async fn with_log<T: Send + 'static>(
         &self,
         job: &TieringJob,

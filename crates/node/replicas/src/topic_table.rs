@@ -1,7 +1,8 @@
 //! The topics that this broker serves, by name and by id, for every request.
 //!
-//! The table joins the metadata image with the partitions of this node. Only [`crate::apply`] changes it, in
-//! the order of the metadata. The lock is held for a map look-up and never across I/O.
+//! The table joins the metadata image with the partitions of this node. Only [`crate::apply`]
+//! changes it, in the order of the metadata. The lock is held for a map look-up and never across
+//! I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub struct Topic {
     /// Whether it belongs to the broker and not to a user.
     pub internal: bool,
     config: ArcSwap<TopicConfig>,
-    /// Whether the settings of its logs have changed since the last log maintenance, so that closed logs have to be looked at.
+    /// Whether the settings of its logs have changed since the last log maintenance, so that closed
+    /// logs have to be looked at.
     needs_maintenance: AtomicBool,
     partitions: ArcSwap<Vec<ReplicaLocation>>,
 }
@@ -90,13 +92,15 @@ impl TopicTable {
         self.maps.read().by_id.values().cloned().collect()
     }
 
-    /// Whether any topic has required a check of schemas or MQTT keys since the start. Until then, a producer pays nothing for that check.
+    /// Whether any topic has required a check of schemas or MQTT keys since the start. Until then,
+    /// a producer pays nothing for that check.
     #[must_use]
     pub fn may_demand_schemas(&self) -> bool {
         self.may_demand_schemas.load(Ordering::Acquire)
     }
 
-    /// Switches the producers' schema check on if `config` needs it. To be called before a topic gets these settings.
+    /// Switches the producers' schema check on if `config` needs it. To be called before a topic
+    /// gets these settings.
     pub(crate) fn enable_schema_check_for_topic(&self, config: &TopicConfig) {
         self.may_demand_schemas.fetch_or(
             config.requires_key_schema || config.requires_value_schema,
@@ -104,7 +108,8 @@ impl TopicTable {
         );
     }
 
-    /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called before the broker gets these settings.
+    /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called
+    /// before the broker gets these settings.
     pub(crate) fn enable_schema_check_for_broker(&self, config: &config::BrokerConfig) {
         self.may_demand_schemas.fetch_or(
             crate::mqtt_key_check::is_check_needed(config),
@@ -136,7 +141,8 @@ impl TopicTable {
 }
 
 impl Topic {
-    /// Creates the broker's view of a topic. `partitions` says for each partition index whether this broker has a replica.
+    /// Creates the broker's view of a topic. `partitions` says for each partition index whether
+    /// this broker has a replica.
     pub(crate) fn new(
         id: TopicId,
         name: Arc<str>,
@@ -156,7 +162,8 @@ impl Topic {
         }
     }
 
-    /// The partition with this index, if this broker leads it. Otherwise the error says why it cannot serve the partition.
+    /// The partition with this index, if this broker leads it. Otherwise the error says why it
+    /// cannot serve the partition.
     pub fn leader_partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
         match usize::try_from(index)
@@ -212,7 +219,9 @@ impl Topic {
         self.config.load_full()
     }
 
-    /// Applies new settings to the topic and its local partitions, and marks it for log maintenance if the log settings have changed. `replication_factor` gives the number of replicas of a partition.
+    /// Applies new settings to the topic and its local partitions, and marks it for log maintenance
+    /// if the log settings have changed. `replication_factor` gives the number of replicas of a
+    /// partition.
     pub(crate) fn set_config(
         &self,
         config: TopicConfig,

@@ -1,7 +1,7 @@
 //! Creates, grows and deletes topics.
 //!
-//! This module fills in defaults from the settings; the controller decides. An operation returns once this
-//! node has opened or removed the partitions.
+//! This module fills in defaults from the settings; the controller decides. An operation returns
+//! once this node has opened or removed the partitions.
 
 use std::collections::BTreeMap;
 
@@ -76,8 +76,8 @@ pub enum TopicError {
 }
 
 impl Replicas {
-    /// Creates a topic for MQTT's messages. It has one partition, which keeps the order across MQTT topics, and a batch limit that fits
-    /// the largest packet.
+    /// Creates a topic for MQTT's messages. It has one partition, which keeps the order across MQTT
+    /// topics, and a batch limit that fits the largest packet.
     pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicError>> {
         let config = self.node.config();
         let default_limit = config.topic_defaults.log.max_message_bytes;
@@ -96,7 +96,8 @@ impl Replicas {
             .await
     }
 
-    /// Creates topics independently of each other: checks each name and its settings, and submits the valid ones to the controller together. Returns a result for each topic, in order.
+    /// Creates topics independently of each other: checks each name and its settings, and submits
+    /// the valid ones to the controller together. Returns a result for each topic, in order.
     #[env::boxed]
     pub async fn create_topics(
         &self,
@@ -139,7 +140,9 @@ impl Replicas {
         merge_results(local_results, controller_results)
     }
 
-    /// Checks that a topic name is valid and not taken. That comes before the check of the settings, because a client that creates a topic to make sure that it exists looks for this error alone.
+    /// Checks that a topic name is valid and not taken. That comes before the check of the
+    /// settings, because a client that creates a topic to make sure that it exists looks for this
+    /// error alone.
     pub fn check_new_name(&self, name: &str) -> Result<(), ControllerError> {
         check_topic_name(name)?;
         match self.node.image().topic(name) {
@@ -150,7 +153,8 @@ impl Replicas {
         }
     }
 
-    /// Creates a topic on its first use: an internal one with the settings that its coordinator needs, any other with the defaults.
+    /// Creates a topic on its first use: an internal one with the settings that its coordinator
+    /// needs, any other with the defaults.
     #[env::boxed]
     pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicError> {
         match self.auto_create_all(&[name.to_owned()]).await.pop() {
@@ -159,7 +163,8 @@ impl Replicas {
         }
     }
 
-    /// Like [`Replicas::auto_create`], for several topics. The results are in the order of the names.
+    /// Like [`Replicas::auto_create`], for several topics. The results are in the order of the
+    /// names.
     #[env::boxed]
     pub async fn auto_create_all(&self, names: &[String]) -> Vec<Result<CreatedTopic, TopicError>> {
         let topics = names
@@ -169,7 +174,8 @@ impl Replicas {
         self.create_topics(topics, &SubmitMode::Apply).await
     }
 
-    /// Describes a topic that is created on its first use. An internal topic gets its partition count and segment size from the broker's settings. Any other topic gets the defaults.
+    /// Describes a topic that is created on its first use. An internal topic gets its partition
+    /// count and segment size from the broker's settings. Any other topic gets the defaults.
     fn auto_create_request(&self, name: &str) -> CreateTopic {
         let config = self.node.config();
         let (partitions, configs) = match name {
@@ -204,7 +210,9 @@ impl Replicas {
         }
     }
 
-    /// Turns a client's request for a topic into what the controller needs: validates its settings, and fills in the default partition count and replication factor. Settings of Kafka that have no effect here are logged, and those of another release are left out.
+    /// Turns a client's request for a topic into what the controller needs: validates its settings,
+    /// and fills in the default partition count and replication factor. Settings of Kafka that have
+    /// no effect here are logged, and those of another release are left out.
     pub fn resolve_new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
         let config = self.node.config();
         let mut configs = BTreeMap::new();
@@ -258,7 +266,8 @@ impl Replicas {
         })
     }
 
-    /// Adds partitions to topics, as `CreatePartitions` does. Returns a result for each topic, in order.
+    /// Adds partitions to topics, as `CreatePartitions` does. Returns a result for each topic, in
+    /// order.
     #[env::boxed]
     pub async fn create_partitions(
         &self,
@@ -294,7 +303,8 @@ impl Replicas {
         merge_results(local_results, controller_results)
     }
 
-    /// Deletes topics with their records. Returns a result for each id, in order, with the name of the deleted topic.
+    /// Deletes topics with their records. Returns a result for each id, in order, with the name of
+    /// the deleted topic.
     #[env::boxed]
     pub async fn delete_topics(
         &self,
@@ -321,7 +331,8 @@ impl Replicas {
     }
 }
 
-/// The partition count and the settings that the broker's configuration gives a coordinator's internal topic.
+/// The partition count and the settings that the broker's configuration gives a coordinator's
+/// internal topic.
 fn state_topic_settings(topic: StateTopic) -> (i32, Vec<(&'static str, String)>) {
     let min_in_sync = topic
         .min_isr
@@ -343,7 +354,9 @@ pub fn warn_setting_without_effect(topic: &str, setting: &str, value: &str) {
     );
 }
 
-/// Combines the results of a request for several topics. `local_results` has `None` for each topic that went to the controller. Each of these gets the next of `controller_results`, or the error of the whole submission.
+/// Combines the results of a request for several topics. `local_results` has `None` for each topic
+/// that went to the controller. Each of these gets the next of `controller_results`, or the error
+/// of the whole submission.
 fn merge_results<T>(
     local_results: Vec<Option<Result<T, TopicError>>>,
     controller_results: Result<Vec<Result<T, ControllerError>>, QuorumUnavailable>,

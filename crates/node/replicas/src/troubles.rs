@@ -1,5 +1,5 @@
-//! Tells the controller of disks that are full or have failed, and of followers that cannot store records. Other replicas
-//! then lead, and no leader waits for these.
+//! Tells the controller of disks that are full or have failed, and of followers that cannot store
+//! records. Other replicas then lead, and no leader waits for these.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,17 @@ use uuid::Uuid;
 use crate::log_dirs::ReplicaHealth;
 use crate::replicas::Replicas;
 
-/// How often a node of a cluster checks its disks. That moves leadership away from a bad disk well within a second.
+/// How often a node of a cluster checks its disks. That moves leadership away from a bad disk well
+/// within a second.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause after a report of stuck followers, so that others which fail for the same reason share the next report.
+/// The pause after a report of stuck followers, so that others which fail for the same reason share
+/// the next report.
 const REPORT_LINGER: Duration = Duration::from_millis(50);
 
 impl Replicas {
-    /// Reports a storage problem of this node to the controller, which then moves leaders or replicas. Returns whether the controller has accepted it.
+    /// Reports a storage problem of this node to the controller, which then moves leaders or
+    /// replicas. Returns whether the controller has accepted it.
     pub(crate) async fn report_to_controller(&self, problem: ReplicaProblem) -> bool {
         let image = self.node.image();
         let Some(registration) = image.broker(self.node.id) else {
@@ -36,7 +39,10 @@ impl Replicas {
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
     }
 
-    /// Keeps the metadata's lists of this node's full or failed log directories and damaged replicas up to date, so that the controller moves leadership away from them. Also takes the replicas in offline directories out of the in-sync sets. Runs until the task is aborted, and sleeps on a single node that has reported no problem.
+    /// Keeps the metadata's lists of this node's full or failed log directories and damaged
+    /// replicas up to date, so that the controller moves leadership away from them. Also takes the
+    /// replicas in offline directories out of the in-sync sets. Runs until the task is aborted, and
+    /// sleeps on a single node that has reported no problem.
     pub async fn report_disk_health(self: Arc<Replicas>) {
         let mut applied = self.node.applied_version.subscribe();
         let mut checked_version = 0;
@@ -79,7 +85,8 @@ impl Replicas {
         }
     }
 
-    /// Measures the free space, and returns the ids of the log directories that are full, fenced or offline.
+    /// Measures the free space, and returns the ids of the log directories that are full, fenced or
+    /// offline.
     fn unhealthy_dirs(&self) -> Vec<Uuid> {
         for dir in self.log_dirs.dirs() {
             dir.measure_space();
@@ -95,7 +102,8 @@ impl Replicas {
             .collect()
     }
 
-    /// This node's replicas that are in an in-sync set although their log directory could not be opened. They never fetch, so they cannot report themselves.
+    /// This node's replicas that are in an in-sync set although their log directory could not be
+    /// opened. They never fetch, so they cannot report themselves.
     fn offline_in_sync_replicas(&self, image: &Image) -> Vec<PartitionAtEpoch> {
         let partitions = image.topics().flat_map(|topic| {
             (0..)
@@ -118,7 +126,8 @@ impl Replicas {
             .collect()
     }
 
-    /// Takes this node's followers that cannot store records out of their in-sync sets, until the task is aborted.
+    /// Takes this node's followers that cannot store records out of their in-sync sets, until the
+    /// task is aborted.
     pub async fn report_stuck_followers(self: Arc<Replicas>) {
         loop {
             self.leave_in_sync_sets(
@@ -132,7 +141,8 @@ impl Replicas {
         }
     }
 
-    /// Requests that the controller removes this node from the in-sync sets of `partitions`, so that their leaders do not wait for it.
+    /// Requests that the controller removes this node from the in-sync sets of `partitions`, so
+    /// that their leaders do not wait for it.
     async fn leave_in_sync_sets(&self, mut partitions: Vec<PartitionAtEpoch>) {
         let image = self.node.image();
         partitions.retain(|candidate| {

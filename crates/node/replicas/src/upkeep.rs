@@ -1,10 +1,11 @@
 //! Periodic log maintenance: retention, checkpoints, and expiring idle producers.
 //!
 //! Its passes run on a blocking thread, one at a time. A pass that finds nothing to do costs one
-//! comparison per partition. When the settings of a topic change, a pass for this topic runs at once.
-//! When a disk is full, a pass for all topics does.
+//! comparison per partition. When the settings of a topic change, a pass for this topic runs at
+//! once. When a disk is full, a pass for all topics does.
 //!
-//! Only a leader decides what retention deletes. A follower frees the segments below the log start that its leader has told it.
+//! Only a leader decides what retention deletes. A follower frees the segments below the log start
+//! that its leader has told it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,7 +68,8 @@ impl MaintenanceRequests {
     }
 }
 
-/// Applies retention and writes checkpoints of the logs, at their intervals and whenever `requests` demands it. Runs until the task is aborted.
+/// Applies retention and writes checkpoints of the logs, at their intervals and whenever `requests`
+/// demands it. Runs until the task is aborted.
 pub async fn run(maintenance: Arc<LogMaintenance>, requests: Arc<MaintenanceRequests>) {
     let mut since_retention = Duration::ZERO;
     loop {
@@ -147,7 +149,8 @@ impl LogMaintenance {
         )
     }
 
-    /// Applies retention to all topics. A topic whose settings have changed has all its logs considered.
+    /// Applies retention to all topics. A topic whose settings have changed has all its logs
+    /// considered.
     fn apply_retention_to_all(&self, closed_logs: ClosedLogs) {
         for topic in self.replicas.topics.topics() {
             let has_changed = topic.take_needs_maintenance();
@@ -162,7 +165,8 @@ impl LogMaintenance {
         }
     }
 
-    /// Applies retention to the topics whose settings have changed, and opens their logs for the cleaner.
+    /// Applies retention to the topics whose settings have changed, and opens their logs for the
+    /// cleaner.
     fn apply_retention_to_changed(&self) {
         let mut has_changed_topic = false;
         for topic in self.replicas.topics.topics() {
@@ -177,12 +181,14 @@ impl LogMaintenance {
         }
     }
 
-    /// Applies retention to each local partition of a topic, and logs failures. `closed_logs` says which closed logs are also opened for the cleaner or the key indexer.
+    /// Applies retention to each local partition of a topic, and logs failures. `closed_logs` says
+    /// which closed logs are also opened for the cleaner or the key indexer.
     fn apply_retention_to_topic(&self, topic: &Topic, closed_logs: ClosedLogs) {
         let now_ms = self.node.env.clock.wall_ms();
         for partition in topic.local_partitions() {
             match self.apply_retention_to_partition(&partition, now_ms, closed_logs) {
-                // The topic has been deleted or the log closed in the meantime. A fenced log has reported its failure.
+                // The topic has been deleted or the log closed in the meantime. A fenced log has
+                // reported its failure.
                 Ok(()) | Err(log::LogError::Closed | log::LogError::Fenced { .. }) => {}
                 Err(error) => tracing::error!(
                     topic = %topic.name,
@@ -194,7 +200,9 @@ impl LogMaintenance {
         }
     }
 
-    /// Writes a checkpoint in every working log directory, after closing its idle logs if `idle_logs` says so. A requested pass must not close them, because it may have opened logs for the cleaner.
+    /// Writes a checkpoint in every working log directory, after closing its idle logs if
+    /// `idle_logs` says so. A requested pass must not close them, because it may have opened logs
+    /// for the cleaner.
     fn checkpoint_all(&self, idle_logs: IdleLogs) {
         // Nothing more is written to a fenced directory, and the log already says why.
         for dir in self
@@ -215,7 +223,9 @@ impl LogMaintenance {
         }
     }
 
-    /// Applies retention to one partition, and expires its idle producers. A closed log is opened only if it may have expired segments, or if the cleaner or the key indexer may have work in it and `closed_logs` allows that.
+    /// Applies retention to one partition, and expires its idle producers. A closed log is opened
+    /// only if it may have expired segments, or if the cleaner or the key indexer may have work in
+    /// it and `closed_logs` allows that.
     fn apply_retention_to_partition(
         &self,
         partition: &Arc<Partition>,
@@ -252,7 +262,8 @@ impl LogMaintenance {
         let limit = || {
             // Queues and delayed records may still need the log from this offset on.
             let needed_from = self.observer.retention_limit(partition, &log)?;
-            // A tiered partition deletes only local copies of uploaded records, which consumers get from the bucket. So nothing is needed locally.
+            // A tiered partition deletes only local copies of uploaded records, which consumers get
+            // from the bucket. So nothing is needed locally.
             Ok(if partition.remote_log().is_some() {
                 partition.high_watermark()
             } else {
@@ -262,7 +273,10 @@ impl LogMaintenance {
         self.replicas.apply_retention(partition, &log, limit)
     }
 
-    /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered the log before it was closed. Unless its settings change, only the passing of time can make another compaction due, so it is enough to open the log now and then. Each partition has its own jitter, so that they are not all opened at once.
+    /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered
+    /// the log before it was closed. Unless its settings change, only the passing of time can make
+    /// another compaction due, so it is enough to open the log now and then. Each partition has its
+    /// own jitter, so that they are not all opened at once.
     fn is_due_for_cleaner(&self, partition: &Partition, now_ms: i64) -> bool {
         let config = partition.config();
         let interval_ms = self.node.config().log_retention_check_interval_ms;
@@ -280,7 +294,9 @@ impl LogMaintenance {
 }
 
 impl Replicas {
-    /// Deletes the expired segments of a partition, up to the offset that `limit` returns. Only a leader that may apply retention now calls `limit`. Any other replica only deletes the segments below its log start. A tiered partition loses only uploaded segments.
+    /// Deletes the expired segments of a partition, up to the offset that `limit` returns. Only a
+    /// leader that may apply retention now calls `limit`. Any other replica only deletes the
+    /// segments below its log start. A tiered partition loses only uploaded segments.
     pub fn apply_retention(
         &self,
         partition: &Arc<Partition>,
@@ -303,7 +319,9 @@ impl Replicas {
     }
 }
 
-/// How often a closed compacted log is opened for the log cleaner, in milliseconds. The period is the shortest time after which its settings can make a compaction due, but at least the retention check interval.
+/// How often a closed compacted log is opened for the log cleaner, in milliseconds. The period is
+/// the shortest time after which its settings can make a compaction due, but at least the retention
+/// check interval.
 fn reopen_period_for_cleaner_ms(config: &log::LogConfig, interval_ms: u64) -> u64 {
     let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|min_lag_ms| *min_lag_ms > 0);
     let roll_ms = config.segment_ms.min(config.max_compaction_lag_ms);
@@ -313,7 +331,8 @@ fn reopen_period_for_cleaner_ms(config: &log::LogConfig, interval_ms: u64) -> u6
         .max(interval_ms.max(1))
 }
 
-/// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and their boundaries are shifted by `jitter`.
+/// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and
+/// their boundaries are shifted by `jitter`.
 fn has_period_ended(now_ms: i64, interval_ms: u64, period_ms: u64, jitter: u64) -> bool {
     let now = u64::try_from(now_ms).unwrap_or(0) + jitter % period_ms;
     now / period_ms != now.saturating_sub(interval_ms) / period_ms

@@ -8,7 +8,8 @@ use records::{Batch, BatchHeader, Offset, batches};
 
 use crate::error::PartitionReadError;
 
-/// The most bytes that one read takes from the log. It holds them in memory, even if they are fresh.
+/// The most bytes that one read takes from the log. It holds them in memory, even if they are
+/// fresh.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A read ends once it has decompressed this much.
@@ -17,7 +18,8 @@ const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 /// What a consumer gets of a slice.
 pub(crate) struct VisibleSlice {
     pub slice: LogSlice,
-    /// No record is visible, and the slice holds only a [placeholder batch](build_placeholder_batch).
+    /// No record is visible, and the slice holds only a
+    /// [placeholder batch](build_placeholder_batch).
     pub is_stand_in: bool,
 }
 
@@ -31,9 +33,14 @@ impl VisibleSlice {
     }
 }
 
-/// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is *hidden* if it is in the log but not for consumers, such as a delayed message that waits for its time. The batches of the transactions that `find_aborted` finds in a slice are removed too.
+/// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is
+/// *hidden* if it is in the log but not for consumers, such as a delayed message that waits for its
+/// time. The batches of the transactions that `find_aborted` finds in a slice are removed too.
 ///
-/// While all records so far are hidden, `read_next` supplies the slice at the next offset. The result has the first visible records. If none are found, it has a [placeholder batch](build_placeholder_batch): a batch without data, which only moves the consumer past the hidden records.
+/// While all records so far are hidden, `read_next` supplies the slice at the next offset. The
+/// result has the first visible records. If none are found, it has a
+/// [placeholder batch](build_placeholder_batch): a batch without data, which only moves the
+/// consumer past the hidden records.
 pub(crate) fn remove_hidden_records(
     mut slice: LogSlice,
     from: Offset,
@@ -105,7 +112,9 @@ struct VisibleBatches {
 }
 
 impl VisibleBatches {
-    /// Appends a copy of `batch` without the records that consumers must not see: all of them if it belongs to an `aborted` transaction, and otherwise the delayed ones that still wait. `from` is the fetch offset. Does nothing once the limit on decompressed bytes is reached.
+    /// Appends a copy of `batch` without the records that consumers must not see: all of them if it
+    /// belongs to an `aborted` transaction, and otherwise the delayed ones that still wait. `from`
+    /// is the fetch offset. Does nothing once the limit on decompressed bytes is reached.
     fn add_batch(
         &mut self,
         batch: &Batch<'_>,
@@ -147,7 +156,8 @@ fn slice_from_bytes(batches: Vec<u8>, start: Offset, next: Offset) -> LogSlice {
     }
 }
 
-/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer id and last offset.
+/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer id
+/// and last offset.
 #[must_use]
 pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     let Some(producer) = header.producer_id else {
@@ -166,9 +176,11 @@ pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool 
     })
 }
 
-/// Keeps only the last of each run of batches without records, which moves a consumer as far as the whole run. Some old clients cannot read several empty batches in a row.
+/// Keeps only the last of each run of batches without records, which moves a consumer as far as the
+/// whole run. Some old clients cannot read several empty batches in a row.
 ///
-/// Only the leading regions of the slice that are in memory are examined. Such batches come from compaction, and compacted segments are always read into memory.
+/// Only the leading regions of the slice that are in memory are examined. Such batches come from
+/// compaction, and compacted segments are always read into memory.
 pub(crate) fn collapse_empty_batches(slice: &mut LogSlice) {
     let buffers = slice
         .regions

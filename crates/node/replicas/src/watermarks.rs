@@ -1,5 +1,6 @@
-//! What a node of a cluster does about committed records, beside copying them: it saves the high watermarks, tells the
-//! controller of leaders that lack such records, and lets compaction know what all replicas have passed.
+//! What a node of a cluster does about committed records, beside copying them: it saves the high
+//! watermarks, tells the controller of leaders that lack such records, and lets compaction know
+//! what all replicas have passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use replication::Storage;
 use crate::node::Node;
 use crate::replicas::Replicas;
 
-/// The shortest pause between two saves of the high watermarks, so that a busy node syncs their file once a second.
+/// The shortest pause between two saves of the high watermarks, so that a busy node syncs their
+/// file once a second.
 const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// With very many partitions, the pause is this many times what the save took.
@@ -33,7 +35,9 @@ pub struct WatermarkTasks {
 }
 
 impl WatermarkTasks {
-    /// Saves the high watermarks to disk whenever they have moved, at most once a second. Also resets the log cleaner's progress for replicas whose committed records were truncated. Sleeps on a node without replicated partitions.
+    /// Saves the high watermarks to disk whenever they have moved, at most once a second. Also
+    /// resets the log cleaner's progress for replicas whose committed records were truncated.
+    /// Sleeps on a node without replicated partitions.
     pub async fn run_checkpoint_loop(self: Arc<WatermarkTasks>) {
         loop {
             let truncated_partitions = self
@@ -58,7 +62,10 @@ impl WatermarkTasks {
         }
     }
 
-    /// Tells the quorum whenever this node has committed more records, which raises the version number of its data directory. So the cluster notices if the disk is later rolled back. This does not wait for the saves of the high watermarks, which can be slow and leave out partitions with one replica.
+    /// Tells the quorum whenever this node has committed more records, which raises the version
+    /// number of its data directory. So the cluster notices if the disk is later rolled back. This
+    /// does not wait for the saves of the high watermarks, which can be slow and leave out
+    /// partitions with one replica.
     pub async fn report_progress(self: Arc<WatermarkTasks>) {
         loop {
             self.replicas.replicator.context.wait_for_any_commit().await;
@@ -67,7 +74,8 @@ impl WatermarkTasks {
         }
     }
 
-    /// Writes the high watermarks and the broker epoch to each log directory, unless the cluster has only this node. It blocks.
+    /// Writes the high watermarks and the broker epoch to each log directory, unless the cluster
+    /// has only this node. It blocks.
     pub fn save_high_watermarks(&self) {
         let broker_epoch = self
             .node
@@ -84,13 +92,15 @@ impl WatermarkTasks {
                 checkpoint.offsets = self.high_watermarks_in(storage).collect();
             });
             if let Err(error) = result {
-                // The log directory reports a failed or full disk itself. The old values are safe, because they are only lower.
+                // The log directory reports a failed or full disk itself. The old values are safe,
+                // because they are only lower.
                 tracing::debug!(%error, "cannot save the high watermarks");
             }
         }
     }
 
-    /// The committed offset of each active replica in the log directory `storage`, by topic id and partition index. Leaves out those that are still 0.
+    /// The committed offset of each active replica in the log directory `storage`, by topic id and
+    /// partition index. Leaves out those that are still 0.
     fn high_watermarks_in(
         &self,
         storage: &Arc<Storage>,
@@ -112,7 +122,9 @@ impl WatermarkTasks {
             .filter(|(_, committed)| committed.0 > 0)
     }
 
-    /// Tells the controller of leaders that lack records which a follower on this node has committed, so that it deposes them. Retries each report until it is accepted, and runs until the task is aborted.
+    /// Tells the controller of leaders that lack records which a follower on this node has
+    /// committed, so that it deposes them. Retries each report until it is accepted, and runs until
+    /// the task is aborted.
     pub async fn report_diverged_leaders(self: Arc<WatermarkTasks>) {
         loop {
             let partitions = self
@@ -140,7 +152,10 @@ impl WatermarkTasks {
         }
     }
 
-    /// Periodically records in the metadata how far the partitions that this node leads were compacted while all their replicas were in sync. Compaction may remove tombstones and transaction markers only below that offset, which every replica has passed. It never removes one in the first run that sees it, so waiting for this record does not delay that.
+    /// Periodically records in the metadata how far the partitions that this node leads were
+    /// compacted while all their replicas were in sync. Compaction may remove tombstones and
+    /// transaction markers only below that offset, which every replica has passed. It never removes
+    /// one in the first run that sees it, so waiting for this record does not delay that.
     pub async fn report_compacted_offsets(self: Arc<WatermarkTasks>) {
         loop {
             env::clock::sleep(Duration::from_millis(
@@ -164,8 +179,8 @@ impl WatermarkTasks {
         }
     }
 
-    /// The compacted partitions that this node leads with all replicas in sync, and that are compacted further than the metadata says.
-    /// Each comes with its compacted end offset.
+    /// The compacted partitions that this node leads with all replicas in sync, and that are
+    /// compacted further than the metadata says. Each comes with its compacted end offset.
     fn unreported_compacted_offsets(&self) -> Vec<(PartitionAtEpoch, i64)> {
         let image = self.node.image();
         let topics = self

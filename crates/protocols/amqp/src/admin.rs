@@ -76,7 +76,8 @@ pub(crate) fn default_queue_type_name(topology: &Topology, vhost: &str) -> &'sta
     }
 }
 
-/// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
+/// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not
+/// describe.
 impl AmqpAgent {
     /// Opens a connection to a virtual host for an operator's request.
     pub(crate) fn connect_as_operator(&self, vhost: &str) -> Result<VhostConnection> {
@@ -91,7 +92,8 @@ impl AmqpAgent {
         self.is_allowed_on(Action::Describe, &AclTarget::exchange(vhost, name))
     }
 
-    /// Fails if `vhost` names a virtual host that does not exist. `None` stands for all virtual hosts, and passes.
+    /// Fails if `vhost` names a virtual host that does not exist. `None` stands for all virtual
+    /// hosts, and passes.
     pub(crate) fn require_vhost_exists(&self, vhost: Option<&str>) -> Result<()> {
         let exists = vhost.is_none_or(|name| self.gateway().image().topology().has_host(name));
         gateway::Kind::NotFound.ensure(
@@ -114,7 +116,8 @@ impl AmqpAgent {
             .collect()
     }
 
-    /// Adds a virtual host. Returns false if it exists already, in which case the caller needs no permission.
+    /// Adds a virtual host. Returns false if it exists already, in which case the caller needs no
+    /// permission.
     pub async fn add_vhost(&self, vhost: &str) -> Result<bool> {
         if self.gateway().image().topology().has_host(vhost) {
             return Ok(false);
@@ -129,7 +132,8 @@ impl AmqpAgent {
         )
     }
 
-    /// Sets the type that a virtual host gives to new queues which specify none. Returns whether the setting has changed.
+    /// Sets the type that a virtual host gives to new queues which specify none. Returns whether
+    /// the setting has changed.
     pub async fn set_default_queue_type(&self, vhost: &str, queue_type: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let request = TopologyRequest::SetQuorumDefault(vhost.into(), parse_is_quorum(queue_type)?);
@@ -143,7 +147,8 @@ impl AmqpAgent {
         )
     }
 
-    /// Deletes a virtual host that has no queues, with its exchanges. Returns whether the topology has changed.
+    /// Deletes a virtual host that has no queues, with its exchanges. Returns whether the topology
+    /// has changed.
     pub async fn delete_vhost(&self, vhost: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.require_vhost_exists(Some(vhost))?;
@@ -156,7 +161,8 @@ impl AmqpAgent {
         )
     }
 
-    /// Lists the exchanges that the caller may describe, in one virtual host or (with `None`) in all.
+    /// Lists the exchanges that the caller may describe, in one virtual host or (with `None`) in
+    /// all.
     pub fn list_exchanges(&self, vhost: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
         self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
@@ -172,7 +178,8 @@ impl AmqpAgent {
             .collect())
     }
 
-    /// Lists the bindings whose source and destination the caller may describe, in one virtual host or (with `None`) in all.
+    /// Lists the bindings whose source and destination the caller may describe, in one virtual host
+    /// or (with `None`) in all.
     pub fn list_bindings(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
         self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
@@ -194,7 +201,9 @@ impl AmqpAgent {
             .collect())
     }
 
-    /// Lists up to `count` queues that the caller may describe and whose names begin with `prefix`, with their message counts. `after` is the paging cursor: the virtual host and the name of the last queue on the previous page.
+    /// Lists up to `count` queues that the caller may describe and whose names begin with `prefix`,
+    /// with their message counts. `after` is the paging cursor: the virtual host and the name of
+    /// the last queue on the previous page.
     pub async fn list_queues(
         &self,
         vhost: Option<&str>,
@@ -237,7 +246,8 @@ impl AmqpAgent {
         Ok(self.build_queue_view(queue).await)
     }
 
-    /// Describes a queue with its message counts. The counts (`depth`) are `None` if its partition leaders fail or do not respond in time.
+    /// Describes a queue with its message counts. The counts (`depth`) are `None` if its partition
+    /// leaders fail or do not respond in time.
     pub(crate) async fn build_queue_view(&self, queue: Arc<Queue>) -> QueueView {
         let depth = timeout(
             QUEUE_STATS_TIMEOUT,
@@ -288,7 +298,9 @@ impl AmqpAgent {
             .await
     }
 
-    /// Returns the offset ranges of `topic` that its AMQP queue has finished consuming, so that the dead-letter tools do not treat those records as open. The result is empty if the topic has no queue. The gateway has already checked the caller's permission.
+    /// Returns the offset ranges of `topic` that its AMQP queue has finished consuming, so that the
+    /// dead-letter tools do not treat those records as open. The result is empty if the topic has
+    /// no queue. The gateway has already checked the caller's permission.
     pub(crate) async fn consumed_offsets(
         self,
         topic: Arc<TopicImage>,
@@ -302,7 +314,8 @@ impl AmqpAgent {
             includes_expired: topic_holds(DeadLetterContent::Delayed),
         };
         if topic_holds(DeadLetterContent::Retried) {
-            // A retry queue sends all its messages back by itself, so none of them is an open dead letter.
+            // A retry queue sends all its messages back by itself, so none of them is an open dead
+            // letter.
             let partitions = (0..).take(topic.partitions.len());
             consumed
                 .offsets
@@ -316,7 +329,8 @@ impl AmqpAgent {
             .topology()
             .queue_of(topic.id)
             .cloned();
-        // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
+        // A queue on the dead-letter topic of a consumer group only reads that topic, so its
+        // progress does not count.
         let queue = queue.filter(|queue| {
             queue.owns_topic || self.all_dead_letter_topics().contains(&*topic.name)
         });
@@ -334,7 +348,8 @@ impl AmqpAgent {
             is_client_use: false,
         };
         let depth = self.queue_manager.sum_depth(&queue, count).await?;
-        // The topology cannot tell a delay before a work queue from a TTL before a dead-letter queue. A consumer can.
+        // The topology cannot tell a delay before a work queue from a TTL before a dead-letter
+        // queue. A consumer can.
         consumed.includes_expired |=
             !depth.consumers.is_empty() && topic_holds(DeadLetterContent::Expired);
         for partition in (0..).take(topic.partitions.len()) {
@@ -365,12 +380,14 @@ impl AmqpAgent {
         })
     }
 
-    /// Returns the topics of all queues that can hold dead letters: those that can be redriven, and those where dead letters can lie among delayed messages.
+    /// Returns the topics of all queues that can hold dead letters: those that can be redriven, and
+    /// those where dead letters can lie among delayed messages.
     pub(crate) fn all_dead_letter_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| content != DeadLetterContent::Retried)
     }
 
-    /// Returns the topics of the queues whose dead letters can be failed messages, as opposed to delayed or retried ones.
+    /// Returns the topics of the queues whose dead letters can be failed messages, as opposed to
+    /// delayed or retried ones.
     pub(crate) fn failed_message_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| {
             matches!(
@@ -380,7 +397,8 @@ impl AmqpAgent {
         })
     }
 
-    /// Returns the topics of the queues that a dead-letter exchange routes to, if `matches_content` accepts what they hold and the caller may describe them.
+    /// Returns the topics of the queues that a dead-letter exchange routes to, if `matches_content`
+    /// accepts what they hold and the caller may describe them.
     fn topics_by_dead_letter_content(
         &self,
         matches_content: impl Fn(DeadLetterContent) -> bool,

@@ -1,6 +1,10 @@
-//! What every node runs for its queues, even if it has no AMQP listener. All of it acts with the node's permissions, not a client's.
+//! What every node runs for its queues, even if it has no AMQP listener. All of it acts with the
+//! node's permissions, not a client's.
 //!
-//! At the leader of each partition, a `dispatcher` delivers the records to consumers. A `publish_batch` appends a copy of each published message to its queues. Each node also lists its `clients` and counts their `traffic`. `node_stats` adds those up over all nodes, for limits and monitoring.
+//! At the leader of each partition, a `dispatcher` delivers the records to consumers. A
+//! `publish_batch` appends a copy of each published message to its queues. Each node also lists its
+//! `clients` and counts their `traffic`. `node_stats` adds those up over all nodes, for limits and
+//! monitoring.
 
 mod bcc_encryption;
 pub(crate) mod capacity;

@@ -49,7 +49,8 @@ impl UnauthenticatedClient {
         .ok()
     }
 
-    /// Returns the task that sends what was written and closes the socket, with no authenticated caller.
+    /// Returns the task that sends what was written and closes the socket, with no authenticated
+    /// caller.
     pub(crate) fn close(self) -> HandshakeOutcome {
         (Box::pin(self.duplex.close()), None)
     }

@@ -1,7 +1,9 @@
-//! AMQP 0-9-1 and 1.0 on one port, and STOMP. They share exchanges, bindings and queues, and a queue is a topic.
+//! AMQP 0-9-1 and 1.0 on one port, and STOMP. They share exchanges, bindings and queues, and a
+//! queue is a topic.
 //!
-//! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session` publishes and receives for it.
-//! The `driver` runs on every node, and dispatches the messages of the queues that it leads. docs/design/amqp.md has the reasons.
+//! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session`
+//! publishes and receives for it. The `driver` runs on every node, and dispatches the messages of
+//! the queues that it leads. docs/design/amqp.md has the reasons.
 //!
 //! Absent: RabbitMQ's stream protocol, shovels and federation, and distributed transactions.
 
@@ -51,7 +53,9 @@ pub use self::metrics::METRICS;
 #[cfg(feature = "amqp")]
 pub use self::server::{listen, service};
 
-/// Starts what every node runs for AMQP queues, and registers it with the gateway: request handlers, maintenance, diagnostics and metrics. Any node may lead a queue's partition, so that does not depend on a listener.
+/// Starts what every node runs for AMQP queues, and registers it with the gateway: request
+/// handlers, maintenance, diagnostics and metrics. Any node may lead a queue's partition, so that
+/// does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
     let queue_manager = Arc::new(QueueManager::new(
@@ -68,7 +72,8 @@ pub fn attach(gateway: &Gateway) {
         }),
     );
 
-    // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
+    // The first poll tells all connections to end. The rest of the future only waits, so it can be
+    // dropped.
     internal_client.on_fenced(move || {
         _ = queue_manager
             .close_all_connections(Eviction::Lost)
@@ -83,7 +88,8 @@ pub fn attach(gateway: &Gateway) {
     gateway.add_metrics(METRICS);
 }
 
-/// Records a listener, so that RabbitMQ's management API can list it. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
+/// Records a listener, so that RabbitMQ's management API can list it. `protocol` is RabbitMQ's name
+/// for it without TLS, such as `amqp` or `http`.
 pub fn register_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
     let Ok(address) = listener.local_address() else {
         return;
@@ -105,10 +111,12 @@ pub fn register_listener(gateway: &Gateway, protocol: &str, listener: &Listener,
         .push(ListenerInfo { protocol, address });
 }
 
-/// Closes all AMQP and STOMP connections because the node stops. Returns once they have ended, or after some seconds.
+/// Closes all AMQP and STOMP connections because the node stops. Returns once they have ended, or
+/// after some seconds.
 pub async fn close_connections(gateway: &Gateway) {
     let queue_manager = gateway.extension::<QueueManager>();
-    // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
+    // A node without its cluster cannot store anything, so its connections get only the time to
+    // send a close frame.
     let close_timeout = gateway
         .unavailable_reason()
         .map_or(UNAVAILABLE_TIME_MAX, |_| UNAVAILABLE_TIME_MAX / 16);

@@ -1,4 +1,5 @@
-//! RabbitMQ's management API, as a translation of the operations in `admin`. It has a listener of its own.
+//! RabbitMQ's management API, as a translation of the operations in `admin`. It has a listener of
+//! its own.
 //!
 //! Absent: its pages, the history of rates, and the statistics of Erlang.
 
@@ -30,7 +31,8 @@ use self::request::{ManagementRequest, OUT_OF_RANGE, created_or_no_content, json
 use crate::admin::parameters::LimitScope;
 use crate::agent::AmqpAgent;
 
-/// Returns what an HTTP server needs to serve only RabbitMQ's management API: its routes, and its format of errors.
+/// Returns what an HTTP server needs to serve only RabbitMQ's management API: its routes, and its
+/// format of errors.
 #[must_use]
 pub fn additions() -> Additions {
     Additions {
@@ -78,7 +80,8 @@ fn error_response(Error { code, message, .. }: Error) -> Response {
     json(status, &json!({ "error": error, "reason": message }))
 }
 
-/// Serves a request to RabbitMQ's management API: checks that the caller may use that API, parses the path and the body, and passes them to the handler.
+/// Serves a request to RabbitMQ's management API: checks that the caller may use that API, parses
+/// the path and the body, and passes them to the handler.
 async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
     if ![Action::Describe, Action::Alter]
         .into_iter()
@@ -128,7 +131,8 @@ async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
 }
 
 impl ManagementRequest {
-    /// Passes a request of RabbitMQ's management API to its handler, by the method and the segments of the path.
+    /// Passes a request of RabbitMQ's management API to its handler, by the method and the segments
+    /// of the path.
     #[rustfmt::skip]
     async fn dispatch(&self, method: &str, path: &[&str]) -> Result<Response> {
         match (method, path) {

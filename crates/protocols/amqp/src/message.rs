@@ -1,7 +1,7 @@
 //! A routed message as a record, and any record as a routed message.
 //!
-//! The key is the routing key, and the value is the body. One header has the properties as they came. Others repeat what
-//! other protocols can use.
+//! The key is the routing key, and the value is the body. One header has the properties as they
+//! came. Others repeat what other protocols can use.
 
 mod plain_headers;
 
@@ -62,13 +62,16 @@ pub struct Message<'a> {
     pub due_ms: Option<i64>,
     /// What JMS has beyond the properties.
     pub jms: Jms<'a>,
-    /// How many of the first entries of `x-death` the broker has added since a client published the message.
+    /// How many of the first entries of `x-death` the broker has added since a client published the
+    /// message.
     pub broker_death_count: usize,
-    /// Encrypted [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
+    /// Encrypted [`Properties`] with only the header `BCC`, which consumers do not get. It routes
+    /// the dead letter.
     pub encrypted_bcc: Option<&'a [u8]>,
     /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
-    /// A program has changed the headers of the record, so `sections` are outdated where they differ from `properties`.
+    /// A program has changed the headers of the record, so `sections` are outdated where they
+    /// differ from `properties`.
     pub is_edited: bool,
 }
 
@@ -98,7 +101,8 @@ fn parse_number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
 }
 
 impl DispatchInfo {
-    /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority and the hash of its group.
+    /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority
+    /// and the hash of its group.
     pub(crate) fn from_record(record: &Record<'_>) -> DispatchInfo {
         let mut info = DispatchInfo {
             body_bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
@@ -123,7 +127,8 @@ impl DispatchInfo {
     }
 }
 
-/// Returns the TTL that a message sets with its `expiration` property, if any. Fails with RabbitMQ's text if that is invalid.
+/// Returns the TTL that a message sets with its `expiration` property, if any. Fails with
+/// RabbitMQ's text if that is invalid.
 pub(crate) fn expiration_ms(properties: &Properties<'_>) -> Result<Option<i64>> {
     let Some(text) = properties.expiration else {
         return Ok(None);
@@ -174,7 +179,9 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Appends the message to a batch as a Kafka record: the routing key is its key, and the body its value. Headers carry the encoded properties, what the dispatcher needs, and plain copies for other protocols. `properties` are the message's parsed properties.
+    /// Appends the message to a batch as a Kafka record: the routing key is its key, and the body
+    /// its value. Headers carry the encoded properties, what the dispatcher needs, and plain copies
+    /// for other protocols. `properties` are the message's parsed properties.
     pub(crate) fn append_to_batch(
         &self,
         batch: &mut BatchBuilder,
@@ -248,9 +255,12 @@ impl<'a> Message<'a> {
         batch.push(now, Some(self.key.as_bytes()), Some(self.body), &headers);
     }
 
-    /// Decodes the AMQP message in a record of a queue. A record without a usable key has the name of the queue as its routing key.
+    /// Decodes the AMQP message in a record of a queue. A record without a usable key has the name
+    /// of the queue as its routing key.
     ///
-    /// The properties come from the header in which the broker has encoded them, with any changes that a program has made to their plain copies in other headers. For a record of another protocol, they are derived from its headers.
+    /// The properties come from the header in which the broker has encoded them, with any changes
+    /// that a program has made to their plain copies in other headers. For a record of another
+    /// protocol, they are derived from its headers.
     pub(crate) fn from_record(
         record: &Record<'a>,
         timestamp: Timestamp,
@@ -322,9 +332,11 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Derives encoded AMQP properties from a record that another protocol has written. `unusable_key` is a record key that cannot be a routing key, and becomes the header `x-key`.
+/// Derives encoded AMQP properties from a record that another protocol has written. `unusable_key`
+/// is a record key that cannot be a routing key, and becomes the header `x-key`.
 ///
-/// A record header that fits no property becomes an AMQP header. One frame has to hold them all, so the last ones may be left out.
+/// A record header that fits no property becomes an AMQP header. One frame has to hold them all, so
+/// the last ones may be left out.
 fn derive_properties(
     record: &Record<'_>,
     timestamp: Timestamp,
@@ -421,7 +433,8 @@ impl Source for SelectorInput<'_> {
     }
 }
 
-/// Returns the value of a message property or header for a JMS selector. It knows the names of JMS, and the names that Qpid JMS translates them to.
+/// Returns the value of a message property or header for a JMS selector. It knows the names of JMS,
+/// and the names that Qpid JMS translates them to.
 fn selector_property<'a>(properties: &Properties<'a>, name: &str) -> Option<Operand<'a>> {
     let bytes = match name {
         "JMSCorrelationID" | "amqp.correlation_id" => properties.correlation_id?,

@@ -7,7 +7,8 @@ pub const DIRECT_REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in patterns and in the management API.
 pub(crate) const DEFAULT_EXCHANGE_ALIAS: &str = "amq.default";
 
-/// The release of RabbitMQ whose management API and metrics Walser follows. NServiceBus rejects old ones.
+/// The release of RabbitMQ whose management API and metrics Walser follows. NServiceBus rejects old
+/// ones.
 pub const RABBITMQ_VERSION: &str = "4.2.0";
 
 /// The name of a node for RabbitMQ's tools.

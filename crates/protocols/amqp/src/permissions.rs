@@ -32,7 +32,8 @@ impl<'a> AclTarget<'a> {
         }
     }
 
-    /// A queue that is reached through the default exchange. RabbitMQ's permission patterns are then matched against the name of that exchange.
+    /// A queue that is reached through the default exchange. RabbitMQ's permission patterns are
+    /// then matched against the name of that exchange.
     pub(crate) fn queue_as_destination(vhost: &str, name: &'a str) -> AclTarget<'a> {
         AclTarget {
             pattern_subject: DEFAULT_EXCHANGE_ALIAS,
@@ -65,7 +66,9 @@ pub(crate) struct Permissions<'a> {
 impl Permissions<'_> {
     /// Decides whether the user may perform an action on a queue or an exchange.
     ///
-    /// An ordinary ACL that allows it comes first. Then the permission to create counts, which also implies describing. Last comes an ACL with a regular expression, which represents a RabbitMQ permission.
+    /// An ordinary ACL that allows it comes first. Then the permission to create counts, which also
+    /// implies describing. Last comes an ACL with a regular expression, which represents a RabbitMQ
+    /// permission.
     pub(crate) fn decide(self, action: Action, target: &AclTarget<'_>) -> AccessDecision {
         let acl_decision = self.decide_by_acls(action, &target.resource);
         if acl_decision.is_allowed() {
@@ -104,7 +107,9 @@ impl Permissions<'_> {
         matches!(self.decide_by_acls(action, resource), AccessDecision::Acl(acl) if !acl.allows)
     }
 
-    /// Returns the ACL with a regular expression (a RabbitMQ permission) that allows an action on a queue or an exchange. `None` also if an ordinary ACL denies the action, or if the topic belongs to another protocol.
+    /// Returns the ACL with a regular expression (a RabbitMQ permission) that allows an action on a
+    /// queue or an exchange. `None` also if an ordinary ACL denies the action, or if the topic
+    /// belongs to another protocol.
     pub(crate) fn allowing_pattern_acl(
         self,
         action: Action,
@@ -122,7 +127,9 @@ impl Permissions<'_> {
         (!is_barred).then(|| acl.clone())
     }
 
-    /// Whether the user may connect to a virtual host. As in RabbitMQ, a user whose ACLs are all RabbitMQ permissions (regular expressions) needs one for that virtual host. Users with ordinary ACLs may enter any.
+    /// Whether the user may connect to a virtual host. As in RabbitMQ, a user whose ACLs are all
+    /// RabbitMQ permissions (regular expressions) needs one for that virtual host. Users with
+    /// ordinary ACLs may enter any.
     pub(crate) fn can_access_vhost(self, vhost: &str) -> bool {
         let policy = self.gateway.guard().policy();
         let (principal, _) = self.principal_and_address;
@@ -164,7 +171,8 @@ impl Permissions<'_> {
         }
     }
 
-    /// Explains for `walser acl test` whether a request would be allowed: first the connection to the virtual host, then the action on the queue or exchange.
+    /// Explains for `walser acl test` whether a request would be allowed: first the connection to
+    /// the virtual host, then the action on the queue or exchange.
     fn explain_access(
         self,
         action: Action,
@@ -179,7 +187,8 @@ impl Permissions<'_> {
         self.decide(action, target).into()
     }
 
-    /// Explains for `walser acl test` whether an action on a queue would be allowed. For `write` the verdict is about publishing, with a note if binding differs.
+    /// Explains for `walser acl test` whether an action on a queue would be allowed. For `write`
+    /// the verdict is about publishing, with a note if binding differs.
     fn explain_queue_access(self, action: Action, vhost: &str, name: &str) -> PermissionDecision {
         let mut verdict = self.explain_access(action, vhost, &AclTarget::queue(vhost, name));
         let image = self.gateway.image();
@@ -223,7 +232,8 @@ pub(crate) fn is_other_protocol_topic(gateway: &Gateway, topic: &str) -> bool {
             .any(|mapping| *mapping.topic == *topic)
 }
 
-/// Handles `walser acl test` for a queue, an exchange or the purge of a queue. `None` for other resources.
+/// Handles `walser acl test` for a queue, an exchange or the purge of a queue. `None` for other
+/// resources.
 pub(crate) fn explain_permission(
     gateway: &Gateway,
     query: &PermissionQuery,
@@ -273,7 +283,8 @@ pub(crate) fn explain_permission(
     Some(permissions.explain_queue_access(query.action, vhost, name))
 }
 
-/// Decodes the name of a virtual host from its form in ACLs. There, `-` and two hex digits stand for a byte, and the default virtual host is empty.
+/// Decodes the name of a virtual host from its form in ACLs. There, `-` and two hex digits stand
+/// for a byte, and the default virtual host is empty.
 fn unescape_vhost(escaped: &str) -> String {
     if escaped.is_empty() {
         return DEFAULT_HOST.to_owned();

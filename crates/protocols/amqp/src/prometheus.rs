@@ -1,6 +1,8 @@
-//! The usual metrics of RabbitMQ's Prometheus plugin, under its names and paths. They have a listener of their own.
+//! The usual metrics of RabbitMQ's Prometheus plugin, under its names and paths. They have a
+//! listener of their own.
 //!
-//! As in RabbitMQ, each node reports its own clients and the queues that it leads, so a dashboard sums over the nodes.
+//! As in RabbitMQ, each node reports its own clients and the queues that it leads, so a dashboard
+//! sums over the nodes.
 
 use std::fmt::Display;
 use std::fmt::Write as _;
@@ -74,7 +76,8 @@ enum Endpoint {
     Detailed,
 }
 
-/// Returns what an HTTP server needs to serve only RabbitMQ's Prometheus metrics: their routes, and their format of errors.
+/// Returns what an HTTP server needs to serve only RabbitMQ's Prometheus metrics: their routes, and
+/// their format of errors.
 #[must_use]
 pub fn additions() -> Additions {
     Additions {
@@ -116,7 +119,8 @@ fn error_response(Error { code, message, .. }: Error) -> Response {
 struct MetricsPage(String);
 
 impl MetricsPage {
-    /// Writes a metric with the prefix `rabbitmq_`. Each sample has its formatted labels and its value.
+    /// Writes a metric with the prefix `rabbitmq_`. Each sample has its formatted labels and its
+    /// value.
     fn write_family<V: Display>(
         &mut self,
         name: &str,
@@ -158,7 +162,8 @@ fn format_labels(pairs: &[(&str, &str)]) -> String {
     )
 }
 
-/// Renders the metrics of this node for one of RabbitMQ's Prometheus endpoints. `Detailed` has only the queue metrics that the query selects by `vhost` and `family`.
+/// Renders the metrics of this node for one of RabbitMQ's Prometheus endpoints. `Detailed` has only
+/// the queue metrics that the query selects by `vhost` and `family`.
 async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     let agent = AmqpAgent::new(call.agent.clone());
     let query: Vec<(String, String)> = http::exchange::parse_query(&call.head)?;
@@ -219,7 +224,8 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     ))
 }
 
-/// Writes RabbitMQ's `identity_info` and `build_info`. Dashboards join every other metric with these.
+/// Writes RabbitMQ's `identity_info` and `build_info`. Dashboards join every other metric with
+/// these.
 fn write_identity_metrics(page: &mut MetricsPage, agent: &AmqpAgent, endpoint: Endpoint) {
     let image = agent.gateway().image();
     let cluster = image.cluster_id().to_string();
@@ -291,7 +297,8 @@ async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result
     Ok(())
 }
 
-/// Writes the numbers of this node's connections, channels and consumers, and its message counters over all virtual hosts.
+/// Writes the numbers of this node's connections, channels and consumers, and its message counters
+/// over all virtual hosts.
 fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
     let clients = node_stats::local_clients(&agent.queue_manager);
     let channels = || clients.iter().flat_map(|client| &client.channels);
@@ -335,7 +342,8 @@ fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
     );
 }
 
-/// Returns the queues whose first partition this node leads, as far as the caller may describe them.
+/// Returns the queues whose first partition this node leads, as far as the caller may describe
+/// them.
 fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
     let image = agent.gateway().image();
     let leader = |queue: &Queue| image.topic_by_id(queue.topic)?.partition(0)?.leader;

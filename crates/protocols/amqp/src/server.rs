@@ -18,7 +18,8 @@ use crate::guest::UnauthenticatedClient;
 use crate::limits::HANDSHAKE_TIME;
 use crate::{v1, v091};
 
-/// Creates the AMQP service, which does not listen yet. `open_files_max` is the limit of the process.
+/// Creates the AMQP service, which does not listen yet. `open_files_max` is the limit of the
+/// process.
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> ConnectionAcceptor {
     let supervisor = gateway.env().supervisor.clone();
@@ -53,7 +54,9 @@ pub fn listen(service: &ConnectionAcceptor, gateway: Arc<Gateway>, listener: Lis
     });
 }
 
-/// Makes the TLS handshake, reads the protocol header, and runs the handshake of that AMQP version. Returns the task that serves the connection. A client with an unknown header gets that of AMQP 0-9-1, and is disconnected.
+/// Makes the TLS handshake, reads the protocol header, and runs the handshake of that AMQP version.
+/// Returns the task that serves the connection. A client with an unknown header gets that of AMQP
+/// 0-9-1, and is disconnected.
 async fn accept_connection(
     gateway: Arc<Gateway>,
     connection_counts: Arc<ConnectionCounter>,

@@ -1,6 +1,8 @@
 //! The time between accepting a connection and serving it: TLS, and the first login.
 //!
-//! An unauthenticated client may send a few small requests, one at a time, and only for version negotiation and SASL. It gets nothing from the memory budget, and nothing that it sends is decompressed. Nothing is read past the last frame of the SASL exchange.
+//! An unauthenticated client may send a few small requests, one at a time, and only for version
+//! negotiation and SASL. It gets nothing from the memory budget, and nothing that it sends is
+//! decompressed. Nothing is read past the last frame of the SASL exchange.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +21,9 @@ use crate::reply::Reply;
 use crate::server_state::ServerState;
 use crate::session::{AuthState, Session};
 
-/// Runs the TLS handshake and, if the listener requires it, SASL authentication. Returns the stream and its session, or `None` if there are too many unauthenticated connections, or if the client fails or takes too long.
+/// Runs the TLS handshake and, if the listener requires it, SASL authentication. Returns the stream
+/// and its session, or `None` if there are too many unauthenticated connections, or if the client
+/// fails or takes too long.
 pub(crate) async fn authenticate_connection(
     server: &Arc<ServerState>,
     stream: Stream,
@@ -47,7 +51,8 @@ pub(crate) async fn authenticate_connection(
     env::clock::timeout(LOGIN_WITHIN, authentication).await?
 }
 
-/// Handles the requests of an unauthenticated client until the SASL exchange has succeeded. `None` if it fails or takes too many requests.
+/// Handles the requests of an unauthenticated client until the SASL exchange has succeeded. `None`
+/// if it fails or takes too many requests.
 async fn run_sasl_exchange(
     server: &Arc<ServerState>,
     stream: &mut Stream,
@@ -83,7 +88,8 @@ async fn run_sasl_exchange(
     None
 }
 
-/// Reads exactly one frame from an unauthenticated client. The buffer grows with the bytes that arrive, not with the length that they declare. `None` if the frame is too large or incomplete.
+/// Reads exactly one frame from an unauthenticated client. The buffer grows with the bytes that
+/// arrive, not with the length that they declare. `None` if the frame is too large or incomplete.
 async fn read_login_frame(stream: &mut Stream) -> Option<Bytes> {
     let len = usize::try_from(stream.read_u32().await.ok()?).ok()?;
     if len > LOGIN_REQUEST_BYTES_MAX {
@@ -95,7 +101,9 @@ async fn read_login_frame(stream: &mut Stream) -> Option<Bytes> {
     (bytes_read == len).then(|| frame.into())
 }
 
-/// Waits for the response to a request during authentication, and writes it to the stream. `None` if the write fails, or if the reply is of a kind that authentication never produces: no response, a protocol upgrade or file data.
+/// Waits for the response to a request during authentication, and writes it to the stream. `None`
+/// if the write fails, or if the reply is of a kind that authentication never produces: no
+/// response, a protocol upgrade or file data.
 async fn write_reply(stream: &mut Stream, reply: Reply) -> Option<()> {
     let response = match reply {
         Reply::Now(response) => response,

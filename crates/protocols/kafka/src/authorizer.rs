@@ -1,6 +1,7 @@
 //! Authorization and quotas for one request. Turns the guard's decisions into Kafka's error codes.
 //!
-//! A request that is allowed to create, delete or alter something is a change. It goes to the audit log when its [`RequestAuthorizer`] is dropped, so also if the client leaves before the response.
+//! A request that is allowed to create, delete or alter something is a change. It goes to the audit
+//! log when its [`RequestAuthorizer`] is dropped, so also if the client leaves before the response.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +25,8 @@ pub(crate) type AuthResult = Result<(), ErrorCode>;
 /// Changes a handler's response, which it gets as `Any`.
 pub(crate) type Amendment = Box<dyn Fn(&RequestAuthorizer, &mut dyn Any) + Send + Sync>;
 
-/// The prefixes of the client ids of nodes. A broker without authentication has no better way to exempt them from quotas.
+/// The prefixes of the client ids of nodes. A broker without authentication has no better way to
+/// exempt them from quotas.
 const NODE_CLIENT_IDS: [&str; 3] = ["walser-node", "walser-broker-", "walser-replica-"];
 
 /// Checks permissions and charges quotas for one request.
@@ -51,7 +53,9 @@ struct AuditedChanges {
 }
 
 impl RequestAuthorizer {
-    /// Creates the authorizer for a request from the connection's authentication state. `None` for another node's request to a broker without authentication, which is exempt from quotas. `Err` says why the connection has to close.
+    /// Creates the authorizer for a request from the connection's authentication state. `None` for
+    /// another node's request to a broker without authentication, which is exempt from quotas.
+    /// `Err` says why the connection has to close.
     pub(crate) fn for_request(
         broker: &Arc<Broker>,
         session: &mut Session,
@@ -122,7 +126,8 @@ impl RequestAuthorizer {
         self.peer.broker.guard()
     }
 
-    /// Checks that the caller may do `action` on `resource`. If that is an allowed change, records it for the audit log.
+    /// Checks that the caller may do `action` on `resource`. If that is an allowed change, records
+    /// it for the audit log.
     pub(crate) fn check(&self, action: Action, resource: Resource<'_>) -> AuthResult {
         if !self.guard().authorize(&self.caller, action, resource) {
             return Err(authorization_error_code(resource.kind));
@@ -140,7 +145,8 @@ impl RequestAuthorizer {
         self.check(action, Resource::topic(name))
     }
 
-    /// Checks a permission on the topic with this `id`, or on the one called `name` if the id is nil.
+    /// Checks a permission on the topic with this `id`, or on the one called `name` if the id is
+    /// nil.
     pub(crate) fn check_topic_or_id(&self, action: Action, name: &str, id: Uuid) -> AuthResult {
         if id.is_nil() || self.guard().is_auth_disabled() {
             return self.check_topic(action, name);
@@ -157,7 +163,8 @@ impl RequestAuthorizer {
 
     /// Checks that the caller may read the topic with this `id`, or called `name` if the id is nil.
     ///
-    /// A dead-letter topic has records from several source topics, and deny ACLs may hide some of those from the caller. Then this succeeds, and returns the filter to apply to the records.
+    /// A dead-letter topic has records from several source topics, and deny ACLs may hide some of
+    /// those from the caller. Then this succeeds, and returns the filter to apply to the records.
     pub(crate) fn check_read_filtered(
         &self,
         name: &str,
@@ -197,7 +204,8 @@ impl RequestAuthorizer {
         self.check(action, Resource::CLUSTER)
     }
 
-    /// Checks that the caller is a node of the cluster. No ACL gives this permission, and super users do not have it.
+    /// Checks that the caller is a node of the cluster. No ACL gives this permission, and super
+    /// users do not have it.
     pub(crate) fn check_is_node(&self) -> AuthResult {
         if self.guard().is_auth_disabled() || self.caller.is_node() {
             return Ok(());
@@ -211,8 +219,8 @@ impl RequestAuthorizer {
         Err(ErrorCode::ClusterAuthorizationFailed)
     }
 
-    /// Whether the caller has a permission that the request did not ask for, such as to filter a list. Writes nothing to the
-    /// audit log.
+    /// Whether the caller has a permission that the request did not ask for, such as to filter a
+    /// list. Writes nothing to the audit log.
     pub(crate) fn is_permitted(&self, action: Action, resource: Resource<'_>) -> bool {
         self.guard().permits(&self.caller, action, resource)
     }
@@ -222,7 +230,8 @@ impl RequestAuthorizer {
         self.is_permitted(Action::Describe, Resource::topic(topic))
     }
 
-    /// Like [`RequestAuthorizer::can_describe_topic`], for a topic that is named by its id, unless that is nil.
+    /// Like [`RequestAuthorizer::can_describe_topic`], for a topic that is named by its id, unless
+    /// that is nil.
     pub(crate) fn can_describe_topic_or_id(&self, name: &str, id: Uuid) -> bool {
         self.can_describe_topic(
             self.broker()
@@ -252,12 +261,14 @@ impl RequestAuthorizer {
         }
     }
 
-    /// Keeps a request out of the audit log, for example because it only asks whether it would succeed.
+    /// Keeps a request out of the audit log, for example because it only asks whether it would
+    /// succeed.
     pub(crate) fn skip_audit(&self) {
         self.audit.lock().resources.clear();
     }
 
-    /// Caps the `max_bytes` of a fetch at one second of the client's quota, so that it is throttled for about a second at most.
+    /// Caps the `max_bytes` of a fetch at one second of the client's quota, so that it is throttled
+    /// for about a second at most.
     pub(crate) fn cap_fetch_bytes(&self, max_bytes: i32) -> i32 {
         let rate = self
             .guard()
@@ -265,7 +276,8 @@ impl RequestAuthorizer {
         rate.map_or(max_bytes, |rate| max_bytes.min(rate.ceil() as i32))
     }
 
-    /// Charges `amount` to the client's quota of this kind, and throttles the connection if that is exceeded. Returns the throttle time.
+    /// Charges `amount` to the client's quota of this kind, and throttles the connection if that is
+    /// exceeded. Returns the throttle time.
     pub(crate) fn charge_quota(&self, kind: QuotaKind, amount: f64) -> Duration {
         let throttle_time = self
             .guard()
@@ -286,7 +298,8 @@ impl RequestAuthorizer {
         throttle_time
     }
 
-    /// Describes the request's sender for admin operations, which check its permissions and charge its quota.
+    /// Describes the request's sender for admin operations, which check its permissions and charge
+    /// its quota.
     pub(crate) fn admin_requester(&self, throttling: QuotaEnforcement) -> Requester {
         Requester {
             caller: self.caller.clone(),
@@ -295,7 +308,8 @@ impl RequestAuthorizer {
         }
     }
 
-    /// Charges the request-time quota for the time up to the response, or up to the moment at which the request is parked.
+    /// Charges the request-time quota for the time up to the response, or up to the moment at which
+    /// the request is parked.
     pub(crate) fn charge_request_time(&self) {
         if let Some(started_at) = self.started_at.lock().take() {
             let spent = self
@@ -309,7 +323,9 @@ impl RequestAuthorizer {
         }
     }
 
-    /// Whether the caller has lost the permission to read a topic of a Fetch or ShareFetch response while the request waited. It checks again only if the access policy has changed since the request arrived.
+    /// Whether the caller has lost the permission to read a topic of a Fetch or ShareFetch response
+    /// while the request waited. It checks again only if the access policy has changed since the
+    /// request arrived.
     pub(crate) fn has_lost_read_permission(&self, response: &dyn Any) -> bool {
         if self
             .initial_policy
@@ -334,7 +350,8 @@ impl RequestAuthorizer {
 
     /// Charges the quotas for a response, and records its first error for the audit log.
     ///
-    /// Returns a copy of the response if it has to change: to carry a throttle time, or errors that authorization adds, such as for denied topics. `None` if the response can be sent as it is.
+    /// Returns a copy of the response if it has to change: to carry a throttle time, or errors that
+    /// authorization adds, such as for denied topics. `None` if the response can be sent as it is.
     pub(crate) fn finish_response<R: Response>(&self, response: &R) -> Option<R> {
         self.charge_request_time();
         if matches!(R::KEY, ApiKey::Fetch | ApiKey::ShareFetch) && self.guard().has_quotas() {
@@ -368,7 +385,8 @@ impl RequestAuthorizer {
 }
 
 impl Drop for RequestAuthorizer {
-    /// Writes the request's changes to the audit log. Doing this on drop also covers a client that leaves before the response.
+    /// Writes the request's changes to the audit log. Doing this on drop also covers a client that
+    /// leaves before the response.
     fn drop(&mut self) {
         let AuditedChanges { resources, result } = std::mem::take(self.audit.get_mut());
         for resource in &resources {

@@ -1,12 +1,13 @@
 //! One connection. A single task serves it, and passes no request to another task.
 //!
-//! Each wake-up dispatches every complete frame in the receive buffer, appends inline, and sends all
-//! ready replies with one vectored write. Replies keep the order of the requests. Requests that have to
-//! wait are parked in that order. Behind a parked produce only further produces are dispatched, so that
-//! a later fetch sees what was written. Behind any other parked request nothing is, as in Kafka.
+//! Each wake-up dispatches every complete frame in the receive buffer, appends inline, and sends
+//! all ready replies with one vectored write. Replies keep the order of the requests. Requests that
+//! have to wait are parked in that order. Behind a parked produce only further produces are
+//! dispatched, so that a later fetch sees what was written. Behind any other parked request nothing
+//! is, as in Kafka.
 //!
-//! Before the task sleeps, it registers with everything that can wake it: the socket, the first parked
-//! request, the byte budget, the timer, and the read from disk that the next reply needs.
+//! Before the task sleeps, it registers with everything that can wake it: the socket, the first
+//! parked request, the byte budget, the timer, and the read from disk that the next reply needs.
 //!
 //! [`crate::dispatch`] decodes and handles requests.
 
@@ -66,7 +67,8 @@ enum ReadState {
 }
 
 impl Connection {
-    /// Sets up an authenticated connection. The memory of its requests and responses is charged to its user's part of the broker's memory budget.
+    /// Sets up an authenticated connection. The memory of its requests and responses is charged to
+    /// its user's part of the broker's memory budget.
     pub(crate) fn new(server: Arc<ServerState>, stream: Stream, session: Session) -> Connection {
         let budget = server.broker.budget();
         let quota_owner = session
@@ -93,7 +95,8 @@ impl Connection {
         }
     }
 
-    /// Serves Kafka requests until the connection closes, and returns why it did. If another node upgrades the connection, it goes on with the inter-node protocol.
+    /// Serves Kafka requests until the connection closes, and returns why it did. If another node
+    /// upgrades the connection, it goes on with the inter-node protocol.
     pub(crate) async fn serve(mut self) -> CloseCause {
         let protocol = match std::future::poll_fn(|context| self.poll(context)).await {
             CloseCause::Upgraded(protocol) => protocol,
@@ -106,7 +109,9 @@ impl Connection {
         result.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
     }
 
-    /// Serves a connection that another node has switched from Kafka's protocol to one of Walser's internal ones: a replication stream, or a link, which carries RPCs between nodes. `Ok` means that the peer's authentication has ended.
+    /// Serves a connection that another node has switched from Kafka's protocol to one of Walser's
+    /// internal ones: a replication stream, or a link, which carries RPCs between nodes. `Ok` means
+    /// that the peer's authentication has ended.
     async fn serve_upgraded(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
         let Connection {
             server,
@@ -132,7 +137,8 @@ impl Connection {
         .await
     }
 
-    /// Dispatches requests, sends replies and reads from the socket, until the connection has to wait or ends.
+    /// Dispatches requests, sends replies and reads from the socket, until the connection has to
+    /// wait or ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseCause> {
         while self
             .timer
@@ -168,13 +174,14 @@ impl Connection {
             }
 
             if is_throttled && bytes_sent > 0 && self.unsent_response_bytes() == 0 {
-                // All replies of this connection are sent, so the limit on the memory of replies no longer stops it.
+                // All replies of this connection are sent, so the limit on the memory of replies no
+                // longer stops it.
                 continue;
             }
 
             if is_throttled || !self.can_dispatch() {
-                // Woken when other replies free memory, when a parked request is answered, or when the
-                // peer reads.
+                // Woken when other replies free memory, when a parked request is answered, or when
+                // the peer reads.
                 self.receive_buffer.shrink();
                 return self.prepare_to_sleep(context, ReadState::Paused);
             }
@@ -205,12 +212,15 @@ impl Connection {
         }
     }
 
-    /// Charges this connection's requests to the memory that is reserved for other nodes, so that clients cannot starve them. See [`broker::budget::Budget::inter_broker`].
+    /// Charges this connection's requests to the memory that is reserved for other nodes, so that
+    /// clients cannot starve them. See [`broker::budget::Budget::inter_broker`].
     ///
-    /// Only nodes send Envelope requests on the inter-node listener. So it switches at the first of those, if the principal has ClusterAction.
+    /// Only nodes send Envelope requests on the inter-node listener. So it switches at the first of
+    /// those, if the principal has ClusterAction.
     fn switch_to_node_budget(&mut self) {
         let is_envelope = self.receive_buffer.next_api_key() == Some(ApiKey::Envelope.number());
-        // The buffer's memory reservation can only be replaced while it is empty, which it is for a small buffer.
+        // The buffer's memory reservation can only be replaced while it is empty, which it is for a
+        // small buffer.
         if self.is_from_node || !is_envelope || !self.receive_buffer.is_within_free_allowance() {
             return;
         }
@@ -231,7 +241,8 @@ impl Connection {
         }
     }
 
-    /// Dispatches the buffered requests, as far as the order of responses allows. Returns whether it stopped for a quota, or because responses of other connections take too much memory.
+    /// Dispatches the buffered requests, as far as the order of responses allows. Returns whether
+    /// it stopped for a quota, or because responses of other connections take too much memory.
     fn dispatch_frames(&mut self, context: &mut Context<'_>) -> bool {
         while self.can_dispatch() && self.receive_buffer.has_frame() {
             if self.session.poll_throttle(context).is_pending()
@@ -244,7 +255,8 @@ impl Connection {
             }
 
             let link = self.server.broker.local_node().link();
-            // The node was fenced while this request waited behind a parked one, so the client may have moved on.
+            // The node was fenced while this request waited behind a parked one, so the client may
+            // have moved on.
             if self
                 .blocked_in_epoch
                 .is_some_and(|epoch| epoch != link.epoch())
@@ -253,7 +265,8 @@ impl Connection {
                 break;
             }
 
-            // Produce and Fetch need no check of the node epoch: leader epochs and sequence numbers order records.
+            // Produce and Fetch need no check of the node epoch: leader epochs and sequence numbers
+            // order records.
             let api_key = self.receive_buffer.next_api_key();
             let is_produce_or_fetch = [ApiKey::Produce, ApiKey::Fetch]
                 .map(|key| Some(key.number()))
@@ -334,9 +347,11 @@ impl Connection {
         self.pipeline.memory_bytes() + self.send_queue.memory_bytes()
     }
 
-    /// Prepares the connection's task to sleep, and returns `Pending`. The caller has already registered with the socket and all else that can wake the task.
+    /// Prepares the connection's task to sleep, and returns `Pending`. The caller has already
+    /// registered with the socket and all else that can wake the task.
     ///
-    /// Returns a close cause instead if the authentication has ended, or if the peer stalls in the middle of a request.
+    /// Returns a close cause instead if the authentication has ended, or if the peer stalls in the
+    /// middle of a request.
     fn prepare_to_sleep(
         &mut self,
         context: &mut Context<'_>,
@@ -369,7 +384,8 @@ impl Connection {
             return Poll::Ready(CloseCause::Stalled);
         }
 
-        // A partial request or an unread response needs an earlier timeout check than an idle connection.
+        // A partial request or an unread response needs an earlier timeout check than an idle
+        // connection.
         if let Some(next_check) = self
             .timeouts
             .on_sleep(|| clock.monotonic(), waiting_for)
@@ -393,7 +409,8 @@ impl Connection {
         }
     }
 
-    /// Checks whether the connection is idle or stalled. Returns the time until the next check, or why the connection ends.
+    /// Checks whether the connection is idle or stalled. Returns the time until the next check, or
+    /// why the connection ends.
     fn check_timeouts(&mut self) -> Result<Duration, CloseCause> {
         let budget = self.server.broker.budget();
         let config = self.server.broker.config();

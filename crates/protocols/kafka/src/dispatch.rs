@@ -1,9 +1,9 @@
 //! Decodes a frame and calls the handler of its API. Has the table of all APIs that are served.
 //!
-//! ApiVersions advertises the APIs from the same table. A request in another version gets no reply, as
-//! the client might not be able to decode it: the connection is closed, as in Kafka. ApiVersions itself
-//! is answered in every version. A client that is too old sees only the end of its connection, so the
-//! log and health name it.
+//! ApiVersions advertises the APIs from the same table. A request in another version gets no reply,
+//! as the client might not be able to decode it: the connection is closed, as in Kafka. ApiVersions
+//! itself is answered in every version. A client that is too old sees only the end of its
+//! connection, so the log and health name it.
 
 use std::sync::Arc;
 
@@ -125,7 +125,8 @@ apis! {
     DescribeTopicPartitions => describe_topic_partitions(DescribeTopicPartitionsRequest),
 }
 
-/// Parses a request's header, checks its authentication and version, and passes it to the handler of its API. `Err` says why the connection has to close.
+/// Parses a request's header, checks its authentication and version, and passes it to the handler
+/// of its API. `Err` says why the connection has to close.
 pub(crate) fn dispatch(
     server: &Arc<ServerState>,
     session: &mut Session,
@@ -142,7 +143,8 @@ pub(crate) fn dispatch(
         api_key: header.api_key,
         _stopwatch: monitor::requests::count_request(header.api_key).map(Arc::new),
     };
-    // A client may send ApiVersions before it authenticates, and in versions that the broker does not know.
+    // A client may send ApiVersions before it authenticates, and in versions that the broker does
+    // not know.
     if header.api_key == ApiKey::ApiVersions {
         return Ok(Reply::Now(handle_api_versions(server, context, frame)));
     }
@@ -160,7 +162,8 @@ pub(crate) fn dispatch(
         .map_err(CloseCause::Malformed)?;
     }
 
-    // Reject a version below the oldest one that is served. This comes after authentication, so that an unauthenticated client cannot add findings to the health report.
+    // Reject a version below the oldest one that is served. This comes after authentication, so
+    // that an unauthenticated client cannot add findings to the health report.
     if (0..*context.api_key.versions().start()).contains(&context.version) {
         return Err(reject_outdated_version(&context));
     }
@@ -171,7 +174,8 @@ pub(crate) fn dispatch(
     route(server, header.api_key, context, frame).map_err(CloseCause::Malformed)
 }
 
-/// Reports a client whose version of an API is too old, in the log and in the cluster's health report. Returns the cause to close its connection with.
+/// Reports a client whose version of an API is too old, in the log and in the cluster's health
+/// report. Returns the cause to close its connection with.
 #[cold]
 fn reject_outdated_version(context: &RequestContext) -> CloseCause {
     let reason = format!(
@@ -185,7 +189,8 @@ fn reject_outdated_version(context: &RequestContext) -> CloseCause {
     CloseCause::OutdatedVersion
 }
 
-/// Decodes a request, authorizes it, and calls its handler with the parts that are allowed. `Err` says why the request cannot be decoded.
+/// Decodes a request, authorizes it, and calls its handler with the parts that are allowed. `Err`
+/// says why the request cannot be decoded.
 fn authorize_and_handle<R: Authorize>(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -200,7 +205,8 @@ fn authorize_and_handle<R: Authorize>(
     match request.authorize(&authorizer) {
         Ok(None) => {}
         Ok(Some(amend)) => {
-            // The authorizer applies this when the response is encoded, for example to add errors for denied topics.
+            // The authorizer applies this when the response is encoded, for example to add errors
+            // for denied topics.
             authorizer.response_amendment.get_or_init(|| {
                 Box::new(move |authorizer, response| {
                     if let Some(response) = response.downcast_mut() {
@@ -217,7 +223,8 @@ fn authorize_and_handle<R: Authorize>(
     Ok(reply)
 }
 
-/// Handles ApiVersions in every version. For an unknown one, the response has version 0, with an error and the supported versions of ApiVersions.
+/// Handles ApiVersions in every version. For an unknown one, the response has version 0, with an
+/// error and the supported versions of ApiVersions.
 fn handle_api_versions(
     server: &ServerState,
     mut context: RequestContext,

@@ -76,7 +76,8 @@ impl HasErrorCode for AppendError {
             AppendError::InvalidTransactionState { .. } => ErrorCode::InvalidTxnState,
             AppendError::ConcurrentTransactions { .. } => ErrorCode::ConcurrentTransactions,
             AppendError::StaleLeaderEpoch { .. } => ErrorCode::NotLeaderOrFollower,
-            // The batch is not at the offset that its writer expected. That cannot happen to a Kafka producer, which names no offset.
+            // The batch is not at the offset that its writer expected. That cannot happen to a
+            // Kafka producer, which names no offset.
             AppendError::OutOfOrder { .. } => ErrorCode::UnknownServerError,
             AppendError::Storage(error) => error.error_code(),
         }
@@ -122,7 +123,8 @@ impl HasErrorCode for PartitionReadError {
             PartitionReadError::Partition(error) => error.error_code(),
             PartitionReadError::Denied => ErrorCode::TopicAuthorizationFailed,
             PartitionReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            // The records are corrupt on disk, or lost in tiered storage. Not KafkaStorageError: consumers would retry that for ever without reporting it.
+            // The records are corrupt on disk, or lost in tiered storage. Not KafkaStorageError:
+            // consumers would retry that for ever without reporting it.
             PartitionReadError::Damaged(_) | PartitionReadError::LostInBucket(_) => {
                 ErrorCode::CorruptMessage
             }
@@ -206,7 +208,8 @@ impl HasErrorCode for OffsetError {
             OffsetError::Log(error) => error.error_code(),
             OffsetError::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            // The records must stay: `cleanup.policy` lacks `delete`, the topic is a read-only mirror, or delayed records still await delivery.
+            // The records must stay: `cleanup.policy` lacks `delete`, the topic is a read-only
+            // mirror, or delayed records still await delivery.
             OffsetError::NotDeletable | OffsetError::Mirrored | OffsetError::Undelivered { .. } => {
                 ErrorCode::PolicyViolation
             }
@@ -354,7 +357,8 @@ impl<T, E: HasErrorCode> HasErrorCode for Result<T, E> {
     }
 }
 
-/// The records that made an append fail validation. Empty for errors that concern no particular record.
+/// The records that made an append fail validation. Empty for errors that concern no particular
+/// record.
 pub(crate) fn invalid_records(error: &PartitionAppendError) -> &[RejectedRecord] {
     match error {
         PartitionAppendError::Log(

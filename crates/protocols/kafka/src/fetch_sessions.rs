@@ -1,13 +1,14 @@
 //! Incremental fetch sessions (KIP-227). A client names its partitions once, and then only changes.
 //! Replies leave out partitions without news.
 //!
-//! A session has a client's partitions, their fetch offsets, and what the last reply said of each. A
-//! client has one fetch in flight. The number of sessions is limited
-//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, or the user has reached its per-user limit, a new
-//! session replaces one that was idle for two minutes. If there is none, the client gets no session and sends full requests.
+//! A session has a client's partitions, their fetch offsets, and what the last reply said of each.
+//! A client has one fetch in flight. The number of sessions is limited
+//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, or the user has reached
+//! its per-user limit, a new session replaces one that was idle for two minutes. If there is none,
+//! the client gets no session and sends full requests.
 //!
-//! Invariant: the epoch of a session increases by one with each request. A request with another epoch is
-//! rejected. This detects lost replies; the client then starts a new session.
+//! Invariant: the epoch of a session increases by one with each request. A request with another
+//! epoch is rejected. This detects lost replies; the client then starts a new session.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -56,7 +57,8 @@ struct FetchSession {
     partitions: Vec<RequestedPartition>,
     /// The index in `partitions`, by topic and partition number.
     indexes: HashMap<(TopicKey, i32), usize>,
-    /// The index of the partition to read first. It rotates, as a response may be full before all partitions are read.
+    /// The index of the partition to read first. It rotates, as a response may be full before all
+    /// partitions are read.
     first_to_read: usize,
 }
 
@@ -109,7 +111,9 @@ impl FetchSessions {
         }
     }
 
-    /// Creates, continues or closes the fetch session of `request` (KIP-227), and returns the partitions to read. `owner` is the principal; it cannot touch the sessions of others. If the cache is full, the fetch goes on without a session.
+    /// Creates, continues or closes the fetch session of `request` (KIP-227), and returns the
+    /// partitions to read. `owner` is the principal; it cannot touch the sessions of others. If the
+    /// cache is full, the fetch goes on without a session.
     pub(crate) fn plan_fetch(
         &self,
         owner: &str,
@@ -138,7 +142,8 @@ impl FetchSessions {
         }
     }
 
-    /// Applies an incremental fetch request to its session, and returns all partitions of the session.
+    /// Applies an incremental fetch request to its session, and returns all partitions of the
+    /// session.
     fn continue_session(
         &self,
         owner: &str,
@@ -205,9 +210,11 @@ impl SessionCache {
         }
     }
 
-    /// Whether the principal `owner` may open a fetch session. The cache has `slots` in total, and one user may take only a part of them.
+    /// Whether the principal `owner` may open a fetch session. The cache has `slots` in total, and
+    /// one user may take only a part of them.
     ///
-    /// At either limit, it evicts the least recently used session if that has been idle for `EVICTABLE_AFTER`, and returns whether it did.
+    /// At either limit, it evicts the least recently used session if that has been idle for
+    /// `EVICTABLE_AFTER`, and returns whether it did.
     fn find_free_slot(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
         let owned_count = || match owner {
             // Unauthenticated clients have no per-user limit.
@@ -241,7 +248,8 @@ impl SessionCache {
         has_evicted
     }
 
-    /// Opens a fetch session under an unused id, and returns the plan for its first fetch, which is a full one.
+    /// Opens a fetch session under an unused id, and returns the plan for its first fetch, which is
+    /// a full one.
     fn open(
         &mut self,
         owner: &str,
@@ -282,7 +290,8 @@ impl SessionCache {
 }
 
 impl FetchSession {
-    /// Adds a partition, or updates its fetch position and keeps the offsets that the last response reported for it.
+    /// Adds a partition, or updates its fetch position and keeps the offsets that the last response
+    /// reported for it.
     fn upsert_partition(&mut self, requested: RequestedPartition) {
         match self
             .indexes
@@ -303,7 +312,8 @@ impl FetchSession {
         }
     }
 
-    /// Removes the partitions that the client no longer reads, and rebuilds the indexes of the others.
+    /// Removes the partitions that the client no longer reads, and rebuilds the indexes of the
+    /// others.
     fn remove_partitions(&mut self, forgotten: &[ForgottenTopic]) {
         if forgotten.is_empty() {
             return;
@@ -329,7 +339,9 @@ impl FetchSession {
         }
     }
 
-    /// Remembers the offsets that a response reports for a partition. Returns whether an incremental response has to include the partition: if it has records, an error, a preferred replica or changed offsets, or is unknown to the session.
+    /// Remembers the offsets that a response reports for a partition. Returns whether an
+    /// incremental response has to include the partition: if it has records, an error, a preferred
+    /// replica or changed offsets, or is unknown to the session.
     fn record_response(&mut self, topic: &TopicKey, response: &PartitionData) -> bool {
         let Some(&index) = self.indexes.get(&(topic.clone(), response.partition_index)) else {
             return true;

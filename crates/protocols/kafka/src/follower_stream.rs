@@ -1,6 +1,8 @@
-//! A connection that a follower has turned into a replication stream. One task reads its progress reports and sends it records.
+//! A connection that a follower has turned into a replication stream. One task reads its progress
+//! reports and sends it records.
 //!
-//! The next response is built only when the socket has taken the last one. So a slow follower holds the memory of at most one.
+//! The next response is built only when the socket has taken the last one. So a slow follower holds
+//! the memory of at most one.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,7 +16,8 @@ use crate::handlers::fetch::regions::{copy_bytes_max, replication_chunks};
 use crate::output::{Chunk, SendQueue};
 use crate::session::Session;
 
-/// Pushes records to a follower, and reads its reports of how far it has replicated. Runs until the socket fails, or returns `Ok` when the follower's authentication ends.
+/// Pushes records to a follower, and reads its reports of how far it has replicated. Runs until the
+/// socket fails, or returns `Ok` when the follower's authentication ends.
 pub(crate) async fn serve(
     broker: &Broker,
     follower: &FollowerStream,

@@ -1,8 +1,9 @@
 //! The receive buffer of a connection, and the frames in it.
 //!
-//! The buffer grows with the bytes received, never by the length that a frame declares, and is freed
-//! between frames. Frames are slices of it, so nothing is copied. If reads keep filling the buffer, it
-//! gets larger while the byte budget allows, so that one read takes a large request or many small ones.
+//! The buffer grows with the bytes received, never by the length that a frame declares, and is
+//! freed between frames. Frames are slices of it, so nothing is copied. If reads keep filling the
+//! buffer, it gets larger while the byte budget allows, so that one read takes a large request or
+//! many small ones.
 //!
 //! Invariant: the byte budget counts the whole allocation, except for a small free allowance, and
 //! including the part that earlier frames were taken from.
@@ -23,8 +24,8 @@ const INITIAL_BUFFER_BYTES: usize = 16 * 1024;
 /// With less free space than this, the buffer grows before a read, unless the frame ends in it.
 const FREE_BYTES_MIN: usize = INITIAL_BUFFER_BYTES / 4;
 
-/// The largest read of a busy connection: a batch of Kafka's default maximum size. Larger reads are not
-/// faster.
+/// The largest read of a busy connection: a batch of Kafka's default maximum size. Larger reads are
+/// not faster.
 const READ_BYTES_MAX: usize = 1024 * 1024 + INITIAL_BUFFER_BYTES;
 
 /// A partial frame up to this size keeps no space for the rest, which may never come.
@@ -63,7 +64,8 @@ impl ReceiveBuffer {
         }
     }
 
-    /// Takes the next complete request frame out of the buffer, without its length prefix. `None` until all of it has arrived.
+    /// Takes the next complete request frame out of the buffer, without its length prefix. `None`
+    /// until all of it has arrived.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, BadLength> {
         let Some(len) = self.declared_len()? else {
             return Ok(None);
@@ -75,7 +77,8 @@ impl ReceiveBuffer {
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.memory_grant.has_loan() {
-            // The buffer has borrowed from the memory reserve that exists to finish half-received requests. Give that back now, because other connections may wait for it.
+            // The buffer has borrowed from the memory reserve that exists to finish half-received
+            // requests. Give that back now, because other connections may wait for it.
             self.shrink();
         }
         Ok(Some(frame))
@@ -118,7 +121,8 @@ impl ReceiveBuffer {
         self.memory_grant = grant;
     }
 
-    /// Tells the memory budget what this connection awaits from its peer. Fails if the peer has stalled. See [`RequestReservation::poll_peer_progress`].
+    /// Tells the memory budget what this connection awaits from its peer. Fails if the peer has
+    /// stalled. See [`RequestReservation::poll_peer_progress`].
     pub(crate) fn poll_peer(
         &mut self,
         context: &mut Context<'_>,
@@ -129,7 +133,8 @@ impl ReceiveBuffer {
             .poll_peer_progress(context, "kafka", awaited, || stream.socket())
     }
 
-    /// Reads from the socket, and frees the buffer if there is nothing to read and it is nearly empty. Returns the number of bytes, 0 at the end of the stream.
+    /// Reads from the socket, and frees the buffer if there is nothing to read and it is nearly
+    /// empty. Returns the number of bytes, 0 at the end of the stream.
     pub(crate) fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
@@ -151,7 +156,8 @@ impl ReceiveBuffer {
         self.memory_grant.shrink(budgeted_bytes(self.allocated));
     }
 
-    /// Reads from the socket into the buffer, once the memory budget allows it. Returns the number of bytes, or 0 at the end.
+    /// Reads from the socket into the buffer, once the memory budget allows it. Returns the number
+    /// of bytes, or 0 at the end.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -164,7 +170,8 @@ impl ReceiveBuffer {
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
         self.memory_grant.record_received(received);
 
-        // Adapt the size of the next read to the traffic: double it after a read that filled the buffer, and halve it after a much smaller one.
+        // Adapt the size of the next read to the traffic: double it after a read that filled the
+        // buffer, and halve it after a much smaller one.
         if received == free_bytes {
             self.target_read_bytes =
                 (self.target_read_bytes.max(INITIAL_BUFFER_BYTES) * 2).min(READ_BYTES_MAX);
@@ -174,7 +181,8 @@ impl ReceiveBuffer {
         Poll::Ready(Ok(received))
     }
 
-    /// Makes sure that the buffer has free space for the next read, by reusing its allocation or by growing. Pending while the broker's memory budget cannot grant the growth.
+    /// Makes sure that the buffer has free space for the next read, by reusing its allocation or by
+    /// growing. Pending while the broker's memory budget cannot grant the growth.
     fn poll_reserve(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let buffered = self.buffer.len();
         let missing_bytes = match self.declared_len() {
@@ -201,7 +209,8 @@ impl ReceiveBuffer {
             return Poll::Ready(());
         }
 
-        // Take the preferred size only if the budget has it right away. Wait only for the size that is needed.
+        // Take the preferred size only if the budget has it right away. Wait only for the size that
+        // is needed.
         let new_size = if preferred > needed
             && self
                 .memory_grant
@@ -246,7 +255,9 @@ impl ReceiveBuffer {
     }
 }
 
-/// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing` bytes of it. It adds at most four times what was received, so that a false length cannot claim much memory. The steps are that large because each one copies.
+/// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing`
+/// bytes of it. It adds at most four times what was received, so that a false length cannot claim
+/// much memory. The steps are that large because each one copies.
 fn growth_bytes(buffered: usize, missing: usize) -> usize {
     missing
         .min(buffered.saturating_mul(4))

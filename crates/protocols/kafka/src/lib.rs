@@ -1,7 +1,9 @@
 //! The Kafka front end: listeners, connections, one handler file per API.
 //!
-//! This crate translates between `wire`, which has the messages, and `broker`, which carries out the
-//! operations. The path of a request: [`listener`](Server) accepts the connection, `admission` runs TLS and SASL, `connection` reads frames, `dispatch` decodes them, `table` checks permissions, a handler calls the broker, and `output` sends the response.
+//! This crate translates between `wire`, which has the messages, and `broker`, which carries out
+//! the operations. The path of a request: [`listener`](Server) accepts the connection, `admission`
+//! runs TLS and SASL, `connection` reads frames, `dispatch` decodes them, `table` checks
+//! permissions, a handler calls the broker, and `output` sends the response.
 
 mod admission;
 mod authorizer;

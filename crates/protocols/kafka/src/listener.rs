@@ -49,8 +49,8 @@ impl Server {
         self.spawn_accept_loop(self.state.clone(), listener);
     }
 
-    /// Like [`Server::listen`], for the listener that the configuration calls `name`. Its clients are
-    /// told to connect to the endpoints with that name.
+    /// Like [`Server::listen`], for the listener that the configuration calls `name`. Its clients
+    /// are told to connect to the endpoints with that name.
     pub fn listen_as(&self, name: &str, listener: Listener) {
         let server = ServerState {
             listener_name: Arc::from(name),
@@ -59,7 +59,8 @@ impl Server {
         self.spawn_accept_loop(Arc::new(server), listener);
     }
 
-    /// Spawns the accept loop of a listener. It starts a task for each new connection, unless that exceeds the connection limits.
+    /// Spawns the accept loop of a listener. It starts a task for each new connection, unless that
+    /// exceeds the connection limits.
     fn spawn_accept_loop(&self, server: Arc<ServerState>, mut listener: Listener) {
         let tasks = self.tasks.clone();
         let counts = self.connection_counts.clone();
@@ -87,7 +88,8 @@ impl Server {
 
 /// Authenticates and serves a connection until it closes, and logs why it did.
 ///
-/// [`Server::stop`] waits until every `_alive` has been dropped. Parameters are dropped in reverse order, so this one is last.
+/// [`Server::stop`] waits until every `_alive` has been dropped. Parameters are dropped in reverse
+/// order, so this one is last.
 async fn serve_connection(
     _alive: impl Send,
     server: Arc<ServerState>,

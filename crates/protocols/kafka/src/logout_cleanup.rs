@@ -1,7 +1,8 @@
-//! When an operator ends a user's login, aborts the user's transactions and removes the user's members from classic groups.
+//! When an operator ends a user's login, aborts the user's transactions and removes the user's
+//! members from classic groups.
 //!
-//! Both would otherwise last until a timeout that the client chooses, often many minutes. Members of newer groups have the
-//! broker's short timeout.
+//! Both would otherwise last until a timeout that the client chooses, often many minutes. Members
+//! of newer groups have the broker's short timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +15,13 @@ use crate::request_context::RequestContext;
 
 /// How long a membership is remembered: longer than any session timeout that brokers allow.
 const MEMBER_TTL: Duration = Duration::from_secs(3_600);
-/// How long a producer is remembered. It is long, because a newer producer can begin a transaction after any pause without a
-/// request to its coordinator.
+/// How long a producer is remembered. It is long, because a newer producer can begin a transaction
+/// after any pause without a request to its coordinator.
 const PRODUCER_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 impl RequestContext {
-    /// Registers a cleanup that removes this member from its classic group if an operator ends the caller's session. Otherwise the member would keep its partitions until its session timeout.
+    /// Registers a cleanup that removes this member from its classic group if an operator ends the
+    /// caller's session. Otherwise the member would keep its partitions until its session timeout.
     pub(crate) fn leave_group_on_logout(&self, broker: &Arc<Broker>, group: &str, member: &str) {
         let Some(authorizer) = &self.authorizer else {
             return;
@@ -47,7 +49,8 @@ impl RequestContext {
         );
     }
 
-    /// Cancels the cleanup that [`RequestContext::leave_group_on_logout`] has registered, as the member has left its group.
+    /// Cancels the cleanup that [`RequestContext::leave_group_on_logout`] has registered, as the
+    /// member has left its group.
     pub(crate) fn cancel_leave_on_logout(&self, broker: &Broker, group: &str, member: &str) {
         if let Some(authorizer) = &self.authorizer {
             broker
@@ -56,7 +59,9 @@ impl RequestContext {
         }
     }
 
-    /// Registers a cleanup that aborts this producer's transaction, by bumping its epoch, if an operator ends the caller's session. The coordinator rejects the bump if a successor has the transactional id by then.
+    /// Registers a cleanup that aborts this producer's transaction, by bumping its epoch, if an
+    /// operator ends the caller's session. The coordinator rejects the bump if a successor has the
+    /// transactional id by then.
     pub(crate) fn abort_transaction_on_logout(
         &self,
         broker: &Arc<Broker>,

@@ -1,8 +1,9 @@
 //! Enforces the per-user limit on the producers whose state partitions remember.
 //!
-//! Producer ids do not run out, and a client can make them up. But a partition keeps state for each one that has written to it.
-//! That state names no user, and is the same on all replicas. So the leader counts the new producers of each user, each for as
-//! long as an idle producer takes to expire. Nothing of this is stored: a node that starts counts from zero.
+//! Producer ids do not run out, and a client can make them up. But a partition keeps state for each
+//! one that has written to it. That state names no user, and is the same on all replicas. So the
+//! leader counts the new producers of each user, each for as long as an idle producer takes to
+//! expire. Nothing of this is stored: a node that starts counts from zero.
 //!
 //! While the total is far below the limit, a produce of a known producer only reads one flag.
 
@@ -19,7 +20,8 @@ use records::BatchHeader;
 
 use crate::request_context::RequestContext;
 
-/// The expiration time is divided into this many periods. The producers of one period expire together.
+/// The expiration time is divided into this many periods. The producers of one period expire
+/// together.
 const PERIODS: u32 = 24;
 
 /// The new producers of all partitions that this node leads.
@@ -33,7 +35,8 @@ pub(crate) struct NewProducerLimiter {
 #[derive(Default)]
 struct ProducerCounts {
     by_user: UsageByOwner,
-    /// The counts of `by_user`, split by the period in which the producers began. The oldest period is first.
+    /// The counts of `by_user`, split by the period in which the producers began. The oldest period
+    /// is first.
     periods: VecDeque<Period>,
 }
 
@@ -45,7 +48,8 @@ struct Period {
 impl NewProducerLimiter {
     /// Limits how many producer ids each user may add, because partitions keep state for each.
     ///
-    /// Returns the error for a batch whose producer id is new to the partition, if its user has reached that limit. `None` if the batch may be appended.
+    /// Returns the error for a batch whose producer id is new to the partition, if its user has
+    /// reached that limit. `None` if the batch may be appended.
     #[inline]
     pub(crate) fn limit_error(
         &self,
@@ -61,7 +65,9 @@ impl NewProducerLimiter {
         }
     }
 
-    /// The slow path of [`NewProducerLimiter::limit_error`], for when the total is near the limit. `None` if the batch may be appended: it has no user or producer id, the partition knows the producer, or the user is within its limit.
+    /// The slow path of [`NewProducerLimiter::limit_error`], for when the total is near the limit.
+    /// `None` if the batch may be appended: it has no user or producer id, the partition knows the
+    /// producer, or the user is within its limit.
     #[cold]
     fn limit_error_slow(
         &self,
@@ -108,7 +114,8 @@ impl NewProducerLimiter {
         });
     }
 
-    /// Drops expired producer counts, calls `update` with the counts, the current time and the limit, and refreshes the flag `is_near_limit` for the fast path.
+    /// Drops expired producer counts, calls `update` with the counts, the current time and the
+    /// limit, and refreshes the flag `is_near_limit` for the fast path.
     fn update_counts<T>(
         &self,
         broker: &Broker,
@@ -129,7 +136,8 @@ impl NewProducerLimiter {
 }
 
 impl ProducerCounts {
-    /// Counts one new producer for `user` in the current period. Starts a new period if the last one is over.
+    /// Counts one new producer for `user` in the current period. Starts a new period if the last
+    /// one is over.
     fn add(&mut self, user: &Arc<str>, now: Duration, expiration: Duration) {
         let is_over = |period: &Period| now.saturating_sub(period.start) > expiration / PERIODS;
         if self.periods.back().is_none_or(is_over) {

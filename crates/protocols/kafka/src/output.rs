@@ -36,14 +36,16 @@ pub(crate) struct FileChunk {
     loaded: Bytes,
 }
 
-/// Buffers in one vectored write: enough for a burst of small replies, and the array fits on the stack.
+/// Buffers in one vectored write: enough for a burst of small replies, and the array fits on the
+/// stack.
 const SLICES_MAX: usize = 64;
 
-/// How much a connection sends before its worker serves other connections: a quarter of a millisecond.
+/// How much a connection sends before its worker serves other connections: a quarter of a
+/// millisecond.
 const BYTES_PER_POLL_MAX: usize = 1 << 20;
 
-/// How much a connection sends before it yields the core to another thread. The kernel would let this
-/// thread run for milliseconds, and does not interrupt a call that sends.
+/// How much a connection sends before it yields the core to another thread. The kernel would let
+/// this thread run for milliseconds, and does not interrupt a call that sends.
 const YIELD_BYTES: usize = 256 << 10;
 
 /// Memory of a chunk besides its bytes. Without this, a million empty responses would cost nothing.
@@ -97,7 +99,9 @@ impl FileChunk {
         }
     }
 
-    /// Makes sure that the next `COLD_READ_BYTES` of the file region can be sent without blocking on the disk. Either they are in the page cache, or a thread of the `cold_reads` pool loads them into a buffer. `cold_read` holds that load while it runs.
+    /// Makes sure that the next `COLD_READ_BYTES` of the file region can be sent without blocking
+    /// on the disk. Either they are in the page cache, or a thread of the `cold_reads` pool loads
+    /// them into a buffer. `cold_read` holds that load while it runs.
     fn poll_load(
         &mut self,
         context: &mut Context<'_>,
@@ -126,7 +130,9 @@ impl FileChunk {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the next bytes of the file region: from the buffer if they were loaded, and otherwise with `sendfile` from the page cache. Returns how many it sent. That is at most `YIELD_BYTES`, so that one call does not keep the core for long.
+    /// Sends the next bytes of the file region: from the buffer if they were loaded, and otherwise
+    /// with `sendfile` from the page cache. Returns how many it sent. That is at most
+    /// `YIELD_BYTES`, so that one call does not keep the core for long.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -209,7 +215,9 @@ impl SendQueue {
         self.cold_read.is_some()
     }
 
-    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the connection has sent [`BYTES_PER_POLL_MAX`] and yields to others. Adds the bytes sent to `sent`.
+    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the
+    /// connection has sent [`BYTES_PER_POLL_MAX`] and yields to others. Adds the bytes sent to
+    /// `sent`.
     pub(crate) fn poll_flush(
         &mut self,
         context: &mut Context<'_>,
@@ -227,7 +235,8 @@ impl SendQueue {
             *sent += written;
             self.advance(written);
             if *sent - yielded_at >= YIELD_BYTES {
-                // The kernel does not interrupt a send, so give other threads the core now and then.
+                // The kernel does not interrupt a send, so give other threads the core now and
+                // then.
                 env::thread::yield_now();
                 yielded_at = *sent;
             }
@@ -251,7 +260,8 @@ impl SendQueue {
         }
     }
 
-    /// Makes one write: of the file region at the front of the queue, or of the consecutive buffers there. Returns how many bytes it wrote.
+    /// Makes one write: of the file region at the front of the queue, or of the consecutive buffers
+    /// there. Returns how many bytes it wrote.
     fn poll_write_once(
         &mut self,
         context: &mut Context<'_>,
@@ -264,7 +274,8 @@ impl SendQueue {
         }) = self.chunks.front_mut()
         {
             ready!(file.poll_load(context, &mut self.cold_read, cold_reads))?;
-            // Until it is sent, a region counts as much memory as the largest part that was loaded from it.
+            // Until it is sent, a region counts as much memory as the largest part that was loaded
+            // from it.
             let extra_bytes =
                 (file.loaded.len() + CHUNK_OVERHEAD_BYTES).saturating_sub(*memory_bytes);
             *memory_bytes += extra_bytes;

@@ -1,4 +1,5 @@
-//! Connections from inside this process. They have a node's permissions, and do not count towards any limit on connections.
+//! Connections from inside this process. They have a node's permissions, and do not count towards
+//! any limit on connections.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::session::{AuthState, Session};
 const PIPE_BYTES: usize = 128 << 10;
 
 impl Server {
-    /// Returns a function that opens an in-memory connection to the inter-node listener, already authenticated as this node.
+    /// Returns a function that opens an in-memory connection to the inter-node listener, already
+    /// authenticated as this node.
     pub fn pipes(&self) -> impl Fn() -> Stream + Send + Sync + use<> {
         let mut server = (*self.state).clone();
         server.listener_name = server.broker.config().node_listener.as_str().into();

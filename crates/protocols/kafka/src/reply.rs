@@ -58,7 +58,8 @@ pub(crate) enum NodeProtocol {
 }
 
 impl EncodedResponse {
-    /// Converts an encoded frame into chunks for the send queue. The encoder leaves a placeholder for records that stay in their segment file, whose token is an index into `file_chunks`.
+    /// Converts an encoded frame into chunks for the send queue. The encoder leaves a placeholder
+    /// for records that stay in their segment file, whose token is an index into `file_chunks`.
     pub(crate) fn new(encoded: wire::Encoded, file_chunks: &[FileChunk]) -> EncodedResponse {
         let mut chunks = SmallVec::new();
         for piece in encoded.into_pieces() {
@@ -91,7 +92,9 @@ impl EncodedResponse {
         }
     }
 
-    /// Closes the connection after this response if the node cannot reach its cluster. A client that stays connected asks only this node for the leaders, and would never learn of the new ones.
+    /// Closes the connection after this response if the node cannot reach its cluster. A client
+    /// that stays connected asks only this node for the leaders, and would never learn of the new
+    /// ones.
     pub(crate) fn close_if_isolated(mut self, broker: &Broker) -> EncodedResponse {
         if broker.local_node().is_isolated() && self.close_after.is_none() {
             self.close_after = Some(CloseAfter::Isolated);
@@ -109,7 +112,8 @@ impl Reply {
         })
     }
 
-    /// Parks a request that has taken effect already. Later Produce requests may be dispatched meanwhile.
+    /// Parks a request that has taken effect already. Later Produce requests may be dispatched
+    /// meanwhile.
     pub(crate) fn later_pipelined(
         future: impl Future<Output = EncodedResponse> + Send + 'static,
     ) -> Reply {

@@ -1,4 +1,5 @@
-//! The context of one request: its header, its peer and its permissions. It also encodes the response.
+//! The context of one request: its header, its peer and its permissions. It also encodes the
+//! response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,12 +26,14 @@ pub(crate) struct RequestContext {
     pub(crate) authorizer: Option<Arc<RequestAuthorizer>>,
     pub(crate) correlation_id: i32,
     pub(crate) api_key: ApiKey,
-    /// Measures the latency of sampled requests. It stops when the handler drops this context after responding.
+    /// Measures the latency of sampled requests. It stops when the handler drops this context after
+    /// responding.
     pub(crate) _stopwatch: Option<Arc<env::timings::Stopwatch<'static>>>,
 }
 
 impl RequestContext {
-    /// Decodes the body of the request. `Err` says why the version is not served or the body is malformed.
+    /// Decodes the body of the request. `Err` says why the version is not served or the body is
+    /// malformed.
     pub(crate) fn decode_request<R: Request>(&self, mut body: Bytes) -> Result<R, String> {
         if !R::VERSIONS.contains(&self.version) {
             return Err(format!(
@@ -48,7 +51,9 @@ impl RequestContext {
         self.authorizer.as_ref()?.caller.user()
     }
 
-    /// Executes admin operations as the request's principal, and returns one outcome for each. They count against the controller mutation quota (KIP-599), and the connection is throttled if that is exceeded.
+    /// Executes admin operations as the request's principal, and returns one outcome for each. They
+    /// count against the controller mutation quota (KIP-599), and the connection is throttled if
+    /// that is exceeded.
     pub(crate) async fn execute_admin<O: AdminOperation>(
         &self,
         broker: &Arc<Broker>,
@@ -69,7 +74,8 @@ impl RequestContext {
                 .await;
         };
 
-        // Newer versions know the error for an exceeded quota (KIP-599), so they are rejected. Older ones are only paused. Other APIs have no such quota.
+        // Newer versions know the error for an exceeded quota (KIP-599), so they are rejected.
+        // Older ones are only paused. Other APIs have no such quota.
         let throttling = match (self.api_key, self.version) {
             (ApiKey::CreateTopics, 6..)
             | (ApiKey::DeleteTopics, 5..)
@@ -84,7 +90,8 @@ impl RequestContext {
             .execute(authorizer.admin_requester(throttling), operations, mode)
             .await;
         if throttling != QuotaEnforcement::Exempt {
-            // Charging zero only pauses the connection for any quota debt that the operations have left.
+            // Charging zero only pauses the connection for any quota debt that the operations have
+            // left.
             authorizer.charge_quota(QuotaKind::Mutations, 0.0);
         }
         outcomes
@@ -107,7 +114,9 @@ impl RequestContext {
         self.encode_response_with_files(response, &[])
     }
 
-    /// Encodes a response whose records may refer to `file_chunks`, which are sent straight from segment files. Before that, the authorizer charges quotas, and adds authorization errors and the throttle time.
+    /// Encodes a response whose records may refer to `file_chunks`, which are sent straight from
+    /// segment files. Before that, the authorizer charges quotas, and adds authorization errors and
+    /// the throttle time.
     pub(crate) fn encode_response_with_files<R: Response>(
         &self,
         response: &R,
@@ -115,7 +124,8 @@ impl RequestContext {
     ) -> EncodedResponse {
         let amended = match &self.authorizer {
             None => None,
-            // A permission was revoked while the fetch waited. Close the connection: the client's next fetch gets the error.
+            // A permission was revoked while the fetch waited. Close the connection: the client's
+            // next fetch gets the error.
             Some(authorizer) if authorizer.has_lost_read_permission(response) => {
                 return EncodedResponse {
                     close_after: Some(CloseAfter::PermissionRevoked),
@@ -133,8 +143,8 @@ impl RequestContext {
         match frame::encode_response(self.version, self.correlation_id, response) {
             Ok(encoded) => EncodedResponse::new(encoded, file_chunks),
             Err(error) => {
-                // A bug: the response has a field that its version lacks. Later replies would be taken
-                // for this one, so the connection has to end.
+                // A bug: the response has a field that its version lacks. Later replies would be
+                // taken for this one, so the connection has to end.
                 tracing::error!(api = R::NAME, version = self.version, %error, "cannot encode");
                 EncodedResponse::close_connection()
             }

@@ -8,7 +8,8 @@ use crate::fetch_sessions::FetchSessions;
 use crate::new_producers::NewProducerLimiter;
 use crate::share_sessions::ShareSessions;
 
-/// The state shared by all connections of a listener. Listeners share everything except `listener_name`.
+/// The state shared by all connections of a listener. Listeners share everything except
+/// `listener_name`.
 #[derive(Clone)]
 pub(crate) struct ServerState {
     pub(crate) broker: Arc<Broker>,

@@ -1,6 +1,8 @@
-//! What a connection knows about its peer: its address, its client id, its login, and how long it has to pause.
+//! What a connection knows about its peer: its address, its client id, its login, and how long it
+//! has to pause.
 //!
-//! On an open broker without quotas there is no [`PeerState`], and a request pays one comparison for all of this.
+//! On an open broker without quotas there is no [`PeerState`], and a request pays one comparison
+//! for all of this.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +25,8 @@ pub(crate) struct Session {
     peer: Option<Arc<PeerState>>,
     throttle: Option<broker::security::ClientThrottle>,
     logout: LogoutWatcher,
-    /// The last request may change users. It gets its response even if it ends the connection's own authentication.
+    /// The last request may change users. It gets its response even if it ends the connection's own
+    /// authentication.
     pub(crate) is_changing_users: bool,
 }
 
@@ -61,7 +64,9 @@ impl Session {
         }
     }
 
-    /// Returns a copy of a request's client id that does not keep the frame in memory while the request is parked. The copy is cached, as clients repeat the same id, unless it is very long.
+    /// Returns a copy of a request's client id that does not keep the frame in memory while the
+    /// request is parked. The copy is cached, as clients repeat the same id, unless it is very
+    /// long.
     pub(crate) fn intern_client_id(&mut self, client_id: Option<Str>) -> Option<Str> {
         if client_id != self.client_id {
             let detached = client_id.map(|name| name.deep_copy());
@@ -79,7 +84,8 @@ impl Session {
         self.client_id.clone()
     }
 
-    /// The shared state of the peer, created on first use. The peer has to log in, unless the broker has no authentication.
+    /// The shared state of the peer, created on first use. The peer has to log in, unless the
+    /// broker has no authentication.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<PeerState> {
         self.peer.get_or_insert_with(|| {
             let login_state = if broker.guard().is_auth_disabled() {
@@ -116,7 +122,8 @@ impl Session {
         self.logout.poll(context).is_ready()
     }
 
-    /// Ready once the client's quota throttle is over, so that its next request may run. Most clients back off by themselves (KIP-219); this holds back those that do not.
+    /// Ready once the client's quota throttle is over, so that its next request may run. Most
+    /// clients back off by themselves (KIP-219); this holds back those that do not.
     #[inline]
     pub(crate) fn poll_throttle(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(peer) = &self.peer else {
@@ -128,7 +135,8 @@ impl Session {
         if let Some(pause) = &mut self.throttle {
             ready!(pause.poll(context));
             self.throttle = None;
-            // The wait ends early if the quota was raised, so update the stored end of the throttle too.
+            // The wait ends early if the quota was raised, so update the stored end of the throttle
+            // too.
             peer.shorten_throttle();
         }
         Poll::Ready(())

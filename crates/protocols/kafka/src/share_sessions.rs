@@ -1,7 +1,8 @@
-//! Share sessions (KIP-932): one [`QueueConsumer`] for each member of a share group that reads from this broker.
+//! Share sessions (KIP-932): one [`QueueConsumer`] for each member of a share group that reads from
+//! this broker.
 //!
-//! A session ends when its member closes it, or with the connection that used it last. Its records are
-//! released then. The lock is held for the table only.
+//! A session ends when its member closes it, or with the connection that used it last. Its records
+//! are released then. The lock is held for the table only.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -39,7 +40,9 @@ struct ShareSession {
 }
 
 impl ShareSessions {
-    /// Opens, continues or removes the share session of a request (KIP-932), depending on its `epoch`, and returns the session's consumer. A member that opens its session again keeps its acquired records.
+    /// Opens, continues or removes the share session of a request (KIP-932), depending on its
+    /// `epoch`, and returns the session's consumer. A member that opens its session again keeps its
+    /// acquired records.
     pub(crate) fn advance(
         &self,
         broker: &Arc<Broker>,
@@ -108,7 +111,8 @@ impl ShareSessions {
         Ok(consumer)
     }
 
-    /// Closes the share sessions that were last used on the connection from `peer`, which releases their records.
+    /// Closes the share sessions that were last used on the connection from `peer`, which releases
+    /// their records.
     pub(crate) fn close_sessions_of(&self, peer: SocketAddr) {
         let ended: Vec<_> = self
             .sessions

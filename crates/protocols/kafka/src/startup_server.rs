@@ -1,11 +1,11 @@
 //! Answers messages of other nodes while this one starts.
 //!
-//! A node needs the other nodes to start: their votes, and the metadata that it has missed. So they must be able to reach its
-//! quorum before it serves anything else. When the start is complete, the listener goes to the
-//! [`Server`](crate::listener::Server), and the other nodes connect again.
+//! A node needs the other nodes to start: their votes, and the metadata that it has missed. So they
+//! must be able to reach its quorum before it serves anything else. When the start is complete, the
+//! listener goes to the [`Server`](crate::listener::Server), and the other nodes connect again.
 //!
-//! Clients get no answer until then. A client would cache the short list of APIs that are served now, and librdkafka would report
-//! that the broker lacks features.
+//! Clients get no answer until then. A client would cache the short list of APIs that are served
+//! now, and librdkafka would report that the broker lacks features.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -66,7 +66,8 @@ struct StartingNode {
     listener: Arc<str>,
 }
 
-/// Accepts connections while this node starts, and serves those of other nodes, whose votes it needs. Returns the listener once `closed` fires.
+/// Accepts connections while this node starts, and serves those of other nodes, whose votes it
+/// needs. Returns the listener once `closed` fires.
 async fn serve(
     node: StartingNode,
     mut listener: Listener,
@@ -94,10 +95,13 @@ async fn serve(
     listener
 }
 
-/// The client ids of nodes that exchange metadata, and of the command line when it asks about recovery.
+/// The client ids of nodes that exchange metadata, and of the command line when it asks about
+/// recovery.
 const INTERNAL_CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::OPERATOR_CLIENT_ID];
 
-/// Serves one connection while the node starts. Other nodes get responses to ApiVersions and to Envelope, which carries quorum messages and recovery queries. Ordinary clients get none until the start is complete. The result only serves to end the connection with `?`.
+/// Serves one connection while the node starts. Other nodes get responses to ApiVersions and to
+/// Envelope, which carries quorum messages and recovery queries. Ordinary clients get none until
+/// the start is complete. The result only serves to end the connection with `?`.
 async fn serve_startup_connection(
     node: StartingNode,
     stream: Stream,
@@ -135,7 +139,8 @@ async fn serve_startup_connection(
                 }
                 ApiKey::Envelope => {
                     let request = EnvelopeRequest::decode_exact(request, version).ok()?;
-                    // The peer wants to turn the connection into a link, which carries RPCs between nodes.
+                    // The peer wants to turn the connection into a link, which carries RPCs between
+                    // nodes.
                     if let Some(hello) = Hello::decode(&request.request_data) {
                         let link = messages.link()?;
                         let upgrade_response = frame::encode_response(
@@ -166,7 +171,9 @@ async fn serve_startup_connection(
     }
 }
 
-/// The ApiVersions response of a node that is still starting. It advertises no API but ApiVersions itself. A pseudo-feature tells Walser's own clients that the node is Walser, and its level says which extensions it has.
+/// The ApiVersions response of a node that is still starting. It advertises no API but ApiVersions
+/// itself. A pseudo-feature tells Walser's own clients that the node is Walser, and its level says
+/// which extensions it has.
 fn startup_api_versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
     let api_versions = ApiVersion {

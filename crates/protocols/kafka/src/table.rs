@@ -1,8 +1,15 @@
 //! The authorization table: for each API, the permission that each of its fields needs.
 //!
-//! [`crate::dispatch`] compiles only if every API that it serves implements [`Authorize`], and runs that check before the handler. The check takes what is denied out of the request, so the handler never sees it, and adds the errors to the response. It also removes from lists what the client may not see. The rules are those of Kafka.
+//! [`crate::dispatch`] compiles only if every API that it serves implements [`Authorize`], and runs
+//! that check before the handler. The check takes what is denied out of the request, so the handler
+//! never sees it, and adds the errors to the response. It also removes from lists what the client
+//! may not see. The rules are those of Kafka.
 //!
-//! Three handlers check more themselves, because their request does not name all its resources: Fetch and ShareFetch continue a session, and DescribeTopicPartitions lists in pages. The requests that change topics and settings become operations of [`broker::admin`], which has all their permissions, their quota and their audit. Their rows only put Kafka's denial before any other error.
+//! Three handlers check more themselves, because their request does not name all its resources:
+//! Fetch and ShareFetch continue a session, and DescribeTopicPartitions lists in pages. The
+//! requests that change topics and settings become operations of [`broker::admin`], which has all
+//! their permissions, their quota and their audit. Their rows only put Kafka's denial before any
+//! other error.
 
 use uuid::Uuid;
 use wire::{Request, Str};
@@ -15,7 +22,8 @@ pub(crate) trait Authorize: Request {
     fn authorize(&mut self, authorizer: &RequestAuthorizer) -> Authorization<Self::Response>;
 }
 
-/// `Ok` lets the handler run, and may amend its response. `Err` is the response instead of the handler's.
+/// `Ok` lets the handler run, and may amend its response. `Err` is the response instead of the
+/// handler's.
 pub(crate) type Authorization<R> = Result<Option<AmendResponse<R>>, R>;
 
 type AmendResponse<R> = Box<dyn Fn(&RequestAuthorizer, &mut R) + Send + Sync>;
@@ -41,7 +49,8 @@ macro_rules! check_request {
     };
 }
 
-/// Checks one permission for the whole request, whose response has an entry for each item. `$fill_error` fills in those entries.
+/// Checks one permission for the whole request, whose response has an entry for each item.
+/// `$fill_error` fills in those entries.
 macro_rules! check_all_items {
     ($allowed:expr, $items:expr => $list:ident, $fill_error:expr) => {
         $crate::table::reject_if_denied($allowed, |response: &mut Self::Response, code| {
@@ -50,8 +59,8 @@ macro_rules! check_all_items {
     };
 }
 
-/// Checks a permission for each item, and lets the handler run with the allowed ones. `after` first checks one for the whole
-/// request.
+/// Checks a permission for each item, and lets the handler run with the allowed ones. `after` first
+/// checks one for the whole request.
 macro_rules! check_each_item {
     ($items:expr => $list:ident, $allowed:expr, $fill_error:expr) => {
         $crate::table::authorize_items(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $fill_error)
@@ -61,8 +70,9 @@ macro_rules! check_each_item {
     };
 }
 
-/// Fills in the entry of a denied item. It copies the fields in brackets (`entry = item`, or one name for both).
-/// With `from.number => to.number`, the error goes to each partition, along with the values in braces.
+/// Fills in the entry of a denied item. It copies the fields in brackets (`entry = item`, or one
+/// name for both). With `from.number => to.number`, the error goes to each partition, along with
+/// the values in braces.
 macro_rules! error_entry {
     (named $name:ident) => {
         |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::DetachedCopy::detached_copy(item), code)
@@ -94,7 +104,8 @@ mod queues;
 mod topics;
 mod transactions;
 
-/// Lets the handler run if `allowed`. Otherwise rejects the whole request, with a default response into which `set_error` writes the error code.
+/// Lets the handler run if `allowed`. Otherwise rejects the whole request, with a default response
+/// into which `set_error` writes the error code.
 fn reject_if_denied<R: Default>(
     allowed: AuthResult,
     set_error: impl FnOnce(&mut R, i16),
@@ -106,7 +117,8 @@ fn reject_if_denied<R: Default>(
     })
 }
 
-/// Removes from a request the items that `authorize` denies. Returns a response entry for each, which `fill_error` fills in with the error code.
+/// Removes from a request the items that `authorize` denies. Returns a response entry for each,
+/// which `fill_error` fills in with the error code.
 fn take_denied<T, E: Default>(
     items: &mut Vec<T>,
     authorize: impl Fn(&T) -> AuthResult,
@@ -123,7 +135,9 @@ fn take_denied<T, E: Default>(
     entries
 }
 
-/// Removes from a request the items that `authorize` denies, and arranges for their errors to be added to the response's `list`. If no item is left, returns `Err` with the complete response: the handler must not run, because an empty list may mean "all".
+/// Removes from a request the items that `authorize` denies, and arranges for their errors to be
+/// added to the response's `list`. If no item is left, returns `Err` with the complete response:
+/// the handler must not run, because an empty list may mean "all".
 fn authorize_items<T, R: Default + 'static, E: Clone + Default + Send + Sync + 'static>(
     items: &mut Vec<T>,
     list: fn(&mut R) -> &mut Vec<E>,
@@ -152,7 +166,9 @@ fn append_to_response<R: 'static, E: Clone + Send + Sync + 'static>(
     })
 }
 
-/// Arranges for `filter` to change the handler's response, typically to hide what the client may not see. It runs before any amendment that `authorization` already has, so it does not remove the entries for denied items.
+/// Arranges for `filter` to change the handler's response, typically to hide what the client may
+/// not see. It runs before any amendment that `authorization` already has, so it does not remove
+/// the entries for denied items.
 fn filter_response<R: 'static>(
     authorization: Authorization<R>,
     filter: impl Fn(&RequestAuthorizer, &mut R) + Send + Sync + 'static,

@@ -38,7 +38,8 @@ impl MqttAgent {
             .sum()
     }
 
-    /// The topic mappings of this node. Each is a prefix of MQTT topic names, with the topic that stores their messages.
+    /// The topic mappings of this node. Each is a prefix of MQTT topic names, with the topic that
+    /// stores their messages.
     pub fn topic_mappings(&self) -> Result<Vec<(String, String)>> {
         self.require_cluster_permission(Action::Describe)?;
         Ok(self
@@ -104,7 +105,8 @@ impl MqttAgent {
         self.audit("DisconnectMqttClient", client_id, Ok(()))
     }
 
-    /// Deletes the session of a client. If the client is connected, this first disconnects it, and then tries again.
+    /// Deletes the session of a client. If the client is connected, this first disconnects it, and
+    /// then tries again.
     pub async fn delete_session(&self, client_id: &str) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
         for evictions in 0..EVICTIONS_MAX {
@@ -119,14 +121,16 @@ impl MqttAgent {
                         .await;
                 }
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),
-                // After an eviction, `NotFound` is a success too: the session may have ended with its connection.
+                // After an eviction, `NotFound` is a success too: the session may have ended with
+                // its connection.
                 _ => return self.audit("DeleteMqttSession", client_id, Ok(())),
             }
         }
         Err(Kind::Conflict.error("The client keeps coming back, or its node does not answer."))
     }
 
-    /// Lists the next page of retained messages that match `filter`, after the MQTT topic `after`. It omits those that have expired or that the caller may not read.
+    /// Lists the next page of retained messages that match `filter`, after the MQTT topic `after`.
+    /// It omits those that have expired or that the caller may not read.
     pub async fn retained(&self, filter: &str, after: &str) -> Result<Page> {
         Kind::Invalid.ensure(
             names::is_valid_filter(filter),
@@ -138,7 +142,8 @@ impl MqttAgent {
         self.authorize(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_node_available()?;
 
-        // The shards first catch up to the present end offsets, so that the page includes what the caller has published before.
+        // The shards first catch up to the present end offsets, so that the page includes what the
+        // caller has published before.
         let partitions = crate::driver::mapping::mapped_partitions(shard_client.node(), |prefix| {
             names::overlaps_prefix(filter, prefix)
         });
@@ -164,12 +169,15 @@ impl MqttAgent {
         Ok(page)
     }
 
-    /// Lists the topic levels directly below `prefix` that have retained messages, from all shards. Also returns whether the list is truncated.
+    /// Lists the topic levels directly below `prefix` that have retained messages, from all shards.
+    /// Also returns whether the list is truncated.
     ///
-    /// A branch is either a longer prefix, or an MQTT topic with its retained message (`kept`). Messages that the caller may not read are left out.
+    /// A branch is either a longer prefix, or an MQTT topic with its retained message (`kept`).
+    /// Messages that the caller may not read are left out.
     pub async fn branches(&self, prefix: &str) -> Result<(Vec<Branch>, bool)> {
         self.require_cluster_permission(Action::Describe)?;
-        // Each shard first catches up to the present end offsets, so that the caller sees what it has published before.
+        // Each shard first catches up to the present end offsets, so that the caller sees what it
+        // has published before.
         let shard_client = &self.fanout.shard_client;
         let end_offsets = shard_client
             .end_offsets(&crate::driver::mapping::mapped_partitions(
@@ -233,7 +241,8 @@ impl MqttAgent {
             .await
     }
 
-    /// Sends a request to the shard of a client's session. Fails with "no such session" if the session or the state topic is missing.
+    /// Sends a request to the shard of a client's session. Fails with "no such session" if the
+    /// session or the state topic is missing.
     async fn call_session_shard(&self, client_id: &str, request: Request) -> Result<Reply> {
         match self.fanout.shard_client.call(client_id, request).await {
             Ok(Reply::Gone) => Err(not_found("MQTT session", client_id)),

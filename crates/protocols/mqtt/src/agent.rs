@@ -1,4 +1,5 @@
-//! The entry point for one caller's MQTT operations, with its permission checks on MQTT topic names.
+//! The entry point for one caller's MQTT operations, with its permission checks on MQTT topic
+//! names.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ impl MqttAgent {
         }
     }
 
-    /// Whether the ACLs allow the caller `action` on the MQTT topic `mqtt_topic`, whose records are stored in `topic`.
+    /// Whether the ACLs allow the caller `action` on the MQTT topic `mqtt_topic`, whose records are
+    /// stored in `topic`.
     pub(crate) fn is_authorized(&self, action: Action, mqtt_topic: &str, topic: &str) -> bool {
         let identity = (
             self.caller().principal(),
@@ -49,7 +51,8 @@ impl MqttAgent {
             .permits_mqtt_topic(identity, action, (mqtt_topic, topic))
     }
 
-    /// Fails unless the caller may publish to the MQTT topic `mqtt_topic`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
+    /// Fails unless the caller may publish to the MQTT topic `mqtt_topic`. For
+    /// `$delayed/SECONDS/NAME`, it checks `NAME`.
     pub(crate) fn authorize_publish(&self, config: &MqttConfig, mqtt_topic: &str) -> Result<()> {
         let mqtt_topic = published_name(mqtt_topic)?;
         self.authorize(
@@ -71,7 +74,8 @@ impl MqttAgent {
         )
     }
 
-    /// Fails unless the ACLs allow the caller `action` on an MQTT topic name or filter. A denial goes to the audit log.
+    /// Fails unless the ACLs allow the caller `action` on an MQTT topic name or filter. A denial
+    /// goes to the audit log.
     pub(crate) fn authorize(&self, action: Action, mqtt_topic: &str, topic: &str) -> Result<()> {
         if self.is_authorized(action, mqtt_topic, topic) {
             return Ok(());

@@ -1,9 +1,11 @@
-//! A connection after its CONNACK: one task that reads, stores, delivers and writes, without waiting in between.
+//! A connection after its CONNACK: one task that reads, stores, delivers and writes, without
+//! waiting in between.
 //!
-//! Requests take effect in the order of their arrival, also if the socket closes right after them. Acknowledgements of
-//! the client and its pings do not wait in that queue.
+//! Requests take effect in the order of their arrival, also if the socket closes right after them.
+//! Acknowledgements of the client and its pings do not wait in that queue.
 //!
-//! A connection only moves forward through its [`Phase`]s: open, taken over, ending. It can skip the second.
+//! A connection only moves forward through its [`Phase`]s: open, taken over, ending. It can skip
+//! the second.
 
 mod deadlines;
 mod delivering;
@@ -67,7 +69,8 @@ pub(crate) struct Connection {
     session_saves: SessionSaves,
     deadlines: Deadlines,
     phase: Phase,
-    /// A write has failed, so all output is discarded. What the client has sent before may still be readable.
+    /// A write has failed, so all output is discarded. What the client has sent before may still be
+    /// readable.
     is_write_closed: bool,
     /// Something has changed that an earlier step of the same poll waited for.
     needs_another_poll: bool,
@@ -78,8 +81,8 @@ pub(crate) struct Connection {
 enum Phase {
     /// The connection reads packets and delivers messages.
     Open,
-    /// Another connection has claimed the client id. This one delivers nothing, but reads what has already arrived:
-    /// the client may have sent messages and DISCONNECT before it connected again.
+    /// Another connection has claimed the client id. This one delivers nothing, but reads what has
+    /// already arrived: the client may have sent messages and DISCONNECT before it connected again.
     TakenOver,
     /// The connection neither reads nor delivers. It closes when its requests are done.
     Ending(CloseReason),
@@ -125,7 +128,8 @@ impl From<Fault> for CloseReason {
 }
 
 impl From<gateway::Error> for CloseReason {
-    /// Maps an internal error to the reason in the client's DISCONNECT. `NotHeld` means that the connection no longer owns its session.
+    /// Maps an internal error to the reason in the client's DISCONNECT. `NotHeld` means that the
+    /// connection no longer owns its session.
     fn from(error: gateway::Error) -> CloseReason {
         tracing::debug!(error = error.message, "an MQTT connection cannot go on");
         CloseReason::Fault(match error.kind {
@@ -179,7 +183,10 @@ impl Phase {
 impl Connection {
     /// Creates the connection for an accepted client.
     ///
-    /// A resumed session brings the messages that the client has not acknowledged (`sent`), the incoming QoS 2 packet ids that await a PUBREL (`unreleased`), and the number of QoS 2 batches that it has saved so far (`outbox_count`). It is stale if its last connection ended without a final save.
+    /// A resumed session brings the messages that the client has not acknowledged (`sent`), the
+    /// incoming QoS 2 packet ids that await a PUBREL (`unreleased`), and the number of QoS 2
+    /// batches that it has saved so far (`outbox_count`). It is stale if its last connection ended
+    /// without a final save.
     pub(crate) fn new(
         stream: Stream,
         input: InputBuffer,
@@ -236,7 +243,8 @@ impl Connection {
         Box::pin(self.close(close_reason)).await;
     }
 
-    /// Awaits a request during which the connection does nothing else. The keep-alive timer restarts afterwards, because nothing was read meanwhile.
+    /// Awaits a request during which the connection does nothing else. The keep-alive timer
+    /// restarts afterwards, because nothing was read meanwhile.
     async fn run_blocking(&mut self, request: BlockingRequest) -> Result<(), CloseReason> {
         match request {
             BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
@@ -251,9 +259,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Makes all progress that is possible now: reads packets, stores messages, delivers messages and writes to the socket.
+    /// Makes all progress that is possible now: reads packets, stores messages, delivers messages
+    /// and writes to the socket.
     ///
-    /// Returns a request that the caller has to await, if there is one. An error ends the connection at once.
+    /// Returns a request that the caller has to await, if there is one. An error ends the
+    /// connection at once.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<BlockingRequest>, CloseReason> {
         let is_authenticated = self.logout.poll(context).is_pending();
         Reason::NOT_AUTHORIZED.ensure(is_authenticated, "the authentication has ended")?;
@@ -264,7 +274,8 @@ impl Connection {
         let was_reading_paused = !self.may_read();
         let blocking_request = self.poll_requests(context)?;
 
-        // A closing connection may wait long for disk space to store its last messages. So it leaves its shared subscriptions now, and other members get their messages.
+        // A closing connection may wait long for disk space to store its last messages. So it
+        // leaves its shared subscriptions now, and other members get their messages.
         if self.phase.is_ending() && self.session.is_waiting_for_disk() {
             self.session.leave_shared_subscriptions();
             self.send_window.return_leases();
@@ -302,7 +313,9 @@ impl Connection {
 
     /// Reacts when the broker evicts the session: starts the deadline for closing the connection.
     ///
-    /// After a takeover by another connection, this one still reads for a short time, because the client may have sent messages before it reconnected. Any other eviction ends the reading at once.
+    /// After a takeover by another connection, this one still reads for a short time, because the
+    /// client may have sent messages before it reconnected. Any other eviction ends the reading at
+    /// once.
     fn poll_eviction(&mut self, context: &Context<'_>) {
         let Poll::Ready(eviction) = self.session.poll_eviction(context) else {
             return;
@@ -321,9 +334,11 @@ impl Connection {
             .get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
     }
 
-    /// Reads and handles packets, unless the connection is ending. An error or a DISCONNECT starts the ending.
+    /// Reads and handles packets, unless the connection is ending. An error or a DISCONNECT starts
+    /// the ending.
     ///
-    /// A connection whose session was taken over reads only until its socket is empty or its time is up.
+    /// A connection whose session was taken over reads only until its socket is empty or its time
+    /// is up.
     fn read_packets(&mut self, context: &mut Context<'_>) {
         if self.phase.is_ending() {
             return;
@@ -349,9 +364,11 @@ impl Connection {
         }
     }
 
-    /// Writes the output to the socket, except packets that wait for an unfinished save of the session.
+    /// Writes the output to the socket, except packets that wait for an unfinished save of the
+    /// session.
     ///
-    /// It ends the connection of a slow consumer whose unsent bytes hold memory that other connections wait for.
+    /// It ends the connection of a slow consumer whose unsent bytes hold memory that other
+    /// connections wait for.
     fn flush_output(&mut self, context: &mut Context<'_>) {
         let mut is_socket_full = false;
         if !self.is_write_closed {
@@ -383,7 +400,8 @@ impl Connection {
 
         if is_evicted_for_memory {
             self.session.stall();
-            // If the client has sent DISCONNECT, keep that reason, because it decides whether the will is published. Any other reason could no longer be sent.
+            // If the client has sent DISCONNECT, keep that reason, because it decides whether the
+            // will is published. Any other reason could no longer be sent.
             if !matches!(self.phase, Phase::Ending(CloseReason::Disconnected { .. })) {
                 self.phase = Phase::Ending(CloseReason::Closed);
             }
@@ -408,7 +426,8 @@ impl Connection {
         }
     }
 
-    /// Frees unneeded input buffers. Ends the connection if its client stalls while other connections wait for that memory.
+    /// Frees unneeded input buffers. Ends the connection if its client stalls while other
+    /// connections wait for that memory.
     fn release_input_memory(&mut self, context: &mut Context<'_>, reading: ReadState) {
         let decoded = self.decoded_bytes();
         if !self.phase.is_ending()
@@ -470,7 +489,8 @@ impl Connection {
         Ok(ReadStop::Paused)
     }
 
-    /// Queues a request, or handles a packet that does not wait in the queue. `bytes` is the size of the packet.
+    /// Queues a request, or handles a packet that does not wait in the queue. `bytes` is the size
+    /// of the packet.
     fn handle_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), CloseReason> {
         match packet {
             Packet::Publish(publish) => self.queue_publish(publish, bytes)?,
@@ -520,7 +540,8 @@ impl Connection {
 
     /// Releases the session, sends the last packets, and closes the socket.
     ///
-    /// The will is published unless the client has disconnected normally or its credentials are revoked.
+    /// The will is published unless the client has disconnected normally or its credentials are
+    /// revoked.
     async fn close(self: Box<Connection>, close_reason: CloseReason) {
         tracing::debug!(client = &**self.session.agent().client_id(), end = ?close_reason, "MQTT connection ends");
         if let CloseReason::Fault(error) = close_reason {

@@ -1,7 +1,8 @@
 //! What every node runs for MQTT, with a node's permissions, also if it has no listener.
 //!
-//! Each node follows a mapped partition once, and passes its records to the inboxes of the sessions whose filters select them. The
-//! session driver serves the shards of `__mqtt_state` that this node leads.
+//! Each node follows a mapped partition once, and passes its records to the inboxes of the sessions
+//! whose filters select them. The session driver serves the shards of `__mqtt_state` that this node
+//! leads.
 
 pub(crate) mod client;
 pub(crate) mod exchange;

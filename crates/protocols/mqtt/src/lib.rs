@@ -1,8 +1,9 @@
-//! MQTT 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket. Topic mappings (`Rule`) store MQTT topics (here: *names*) in ordinary topics.
+//! MQTT 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket. Topic mappings (`Rule`) store MQTT topics
+//! (here: *names*) in ordinary topics.
 //!
-//! `codec` reads packets, and `connection` keeps their ids and their order. A `session` has a client's subscriptions and cursors.
-//! The `driver` runs on every node, and the `machine` decides about sessions, wills and retained messages without I/O.
-//! docs/design/mqtt.md has the reasons.
+//! `codec` reads packets, and `connection` keeps their ids and their order. A `session` has a
+//! client's subscriptions and cursors. The `driver` runs on every node, and the `machine` decides
+//! about sessions, wills and retained messages without I/O. docs/design/mqtt.md has the reasons.
 //!
 //! Absent: enhanced authentication, and topic aliases towards clients.
 
@@ -31,7 +32,8 @@ use self::driver::client::ShardClient;
 use self::driver::fanout::Fanout;
 pub use self::metrics::METRICS;
 
-/// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend on a listener.
+/// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend
+/// on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
     let shard_client = Arc::new(ShardClient::new(internal_client.clone()));
@@ -45,7 +47,8 @@ pub fn attach(gateway: &Gateway) {
     internal_client.spawn(fanout.clone().maintain_fetchers());
     internal_client.spawn(driver::session_driver::run(shard_client.clone()));
 
-    // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
+    // The first poll tells all connections to end. The rest of the future only waits, so it can be
+    // dropped.
     internal_client.on_fenced(move || _ = shard_client.evict_all(Eviction::Lost).now_or_never());
     gateway.attach_extension(&fanout);
     gateway.register_admin_handler::<admin::request::MqttRequest>();

@@ -1,13 +1,14 @@
-//! What publishers and subscribers of named messages leave with the cluster: sessions, wills, retained messages and
-//! the members of shared subscriptions.
+//! What publishers and subscribers of named messages leave with the cluster: sessions, wills,
+//! retained messages and the members of shared subscriptions.
 //!
-//! A [`SessionShard`] owns those that hash to one partition of `__mqtt_state`. It holds no waiting messages: a session
-//! has cursors in ordinary topics. The driver shows the shard every record of those topics, so that it can retain
-//! messages and note where each filter has matched.
+//! A [`SessionShard`] owns those that hash to one partition of `__mqtt_state`. It holds no waiting
+//! messages: a session has cursors in ordinary topics. The driver shows the shard every record of
+//! those topics, so that it can retain messages and note where each filter has matched.
 //!
 //! Invariants:
 //! - a session has at most one [`SessionHolder`], and only that one changes it;
-//! - a session is not handed out while it has a [`SessionTask`], so a will precedes whatever its client publishes next;
+//! - a session is not handed out while it has a [`SessionTask`], so a will precedes whatever its
+//!   client publishes next;
 //! - every offset belongs to a leader epoch, so that it can be moved back if the log loses its end;
 //! - each record stands for itself, so every prefix of the log can be replayed.
 //!

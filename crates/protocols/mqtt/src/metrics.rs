@@ -29,22 +29,26 @@ pub(crate) enum Dropped {
     Expired,
     /// A message is larger than its subscriber allows.
     TooLarge,
-    /// A message with QoS 0 came while its subscriber was offline. Only those that a session reads past are counted.
+    /// A message with QoS 0 came while its subscriber was offline. Only those that a session reads
+    /// past are counted.
     Offline,
-    /// Retention removed a record where messages waited for a session. It may have had another name. A fetcher or a scan that is
-    /// overtaken counts one.
+    /// Retention removed a record where messages waited for a session. It may have had another
+    /// name. A fetcher or a scan that is overtaken counts one.
     Overtaken,
     /// There was no capacity to retain a message.
     NotRetained,
-    /// Compaction removed a record where messages waited for a session. It may have had another name.
+    /// Compaction removed a record where messages waited for a session. It may have had another
+    /// name.
     Compacted,
     /// A message waited for a session when its topic mapping was removed, or got another prefix.
     Unmapped,
     /// A message waited for a session when its topic was deleted.
     TopicDeleted,
-    /// A denial hides a message from all members of a shared subscription, or from all that take messages while too many wait.
+    /// A denial hides a message from all members of a shared subscription, or from all that take
+    /// messages while too many wait.
     Hidden,
-    /// The retained will of a connection that ended with its node has yielded to a later connection.
+    /// The retained will of a connection that ended with its node has yielded to a later
+    /// connection.
     Superseded,
 }
 

@@ -25,7 +25,8 @@ const IGNORED_OPTION_PREFIXES: [&str; 11] = [
     "per_listener_settings",
     "protocol",
 ];
-/// The prefixes of the options of bridges. They get no note of their own: one note covers a whole bridge, as one covers a certificate.
+/// The prefixes of the options of bridges. They get no note of their own: one note covers a whole
+/// bridge, as one covers a certificate.
 const BRIDGE_OPTION_PREFIXES: [&str; 12] = [
     "address",
     "bridge_",
@@ -105,7 +106,8 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Reads a file, and fails on invalid UTF-8 outside comments. `files` has replaced such bytes with U+FFFD.
+/// Reads a file, and fails on invalid UTF-8 outside comments. `files` has replaced such bytes with
+/// U+FFFD.
 fn read(files: &mut dyn Files, path: &str) -> Result<String, String> {
     let text = files.read(path)?;
     let invalid_line = lines(&text)
@@ -121,7 +123,8 @@ fn first_word(line: &str) -> (&str, &str) {
         .map_or((line, ""), |(word, rest)| (word, rest.trim()))
 }
 
-/// Translates `mosquitto.conf` and the files that it names. A missing file is an error, because the permissions could come out wider.
+/// Translates `mosquitto.conf` and the files that it names. A missing file is an error, because the
+/// permissions could come out wider.
 pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
     let mut translation = Translation::default();
     let mut options = Options::default();
@@ -208,7 +211,8 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
 }
 
 impl Translation {
-    /// Reads the options of one configuration file into `options`, and adds a note for each one that is left out.
+    /// Reads the options of one configuration file into `options`, and adds a note for each one
+    /// that is left out.
     fn read_options(
         &mut self,
         text: &str,
@@ -296,7 +300,8 @@ impl Translation {
         options.listeners.push((address, false));
     }
 
-    /// Adds the users of a Mosquitto password file, and adds a note for the operator about each line that is left out. Returns the names of the users.
+    /// Adds the users of a Mosquitto password file, and adds a note for the operator about each
+    /// line that is left out. Returns the names of the users.
     fn read_passwords(&mut self, path: &str, text: &str) -> Vec<String> {
         let mut names = BTreeSet::new();
         for (number, line) in lines(text) {
@@ -323,7 +328,8 @@ impl Translation {
         names.into_iter().collect()
     }
 
-    /// Translates an ACL file. A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
+    /// Translates an ACL file. A line that cannot be read is an error, because it may be a denial,
+    /// or begin the rules of another user.
     fn read_acls(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
         let mut user = None;
         let has_users = lines(text).any(|(_, line)| matches!(first_word(line), ("user", _)));
@@ -409,7 +415,9 @@ impl Translation {
         Ok(())
     }
 
-    /// Adds denials for `$SYS` and the other `$` topics in the ACLs, because a leading wildcard covers them in Walser but not in Mosquitto. Where an explicit ACL rules a denial out, it adds a note instead.
+    /// Adds denials for `$SYS` and the other `$` topics in the ACLs, because a leading wildcard
+    /// covers them in Walser but not in Mosquitto. Where an explicit ACL rules a denial out, it
+    /// adds a note instead.
     fn deny_dollar_topics(&mut self) {
         fn first_level(acl: &Acl) -> &str {
             acl.mqtt_filter()

@@ -1,6 +1,7 @@
 //! Converts an MQTT message to a record, and any record to an MQTT message.
 //!
-//! The key is the MQTT topic without its mapping's prefix, and the value is the payload. All else is in headers.
+//! The key is the MQTT topic without its mapping's prefix, and the value is the payload. All else
+//! is in headers.
 
 use std::borrow::Cow;
 
@@ -166,7 +167,8 @@ pub(crate) fn has_qos_0(record: &Record<'_>) -> bool {
     messages::header_text(record, QOS) == Some("0")
 }
 
-/// Converts a record to a message for the MQTT topic `mqtt_topic`. `bytes` is the buffer that holds the record. Headers that MQTT cannot carry are left out.
+/// Converts a record to a message for the MQTT topic `mqtt_topic`. `bytes` is the buffer that holds
+/// the record. Headers that MQTT cannot carry are left out.
 pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
     fn text(bytes: &[u8]) -> Option<&str> {
         str::from_utf8(bytes)

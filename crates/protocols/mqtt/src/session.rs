@@ -1,7 +1,7 @@
 //! A session at the connection that holds it: claiming, saving and releasing it.
 //!
-//! The connection keeps the packets that are under way, and the session keeps the subscriptions and the cursors. A save stores
-//! both as they are at one moment.
+//! The connection keeps the packets that are under way, and the session keeps the subscriptions and
+//! the cursors. A save stores both as they are at one moment.
 
 mod catching_up;
 pub(crate) mod delivering;
@@ -34,7 +34,8 @@ use crate::machine::{
 };
 use crate::special::{drops_denied_silently, split_delay};
 
-/// The most claims that one connection makes. Clients that share an id could otherwise take the session from each other for ever.
+/// The most claims that one connection makes. Clients that share an id could otherwise take the
+/// session from each other for ever.
 const CLAIMS_MAX: usize = 8;
 
 /// What a new connection asks for.
@@ -84,7 +85,8 @@ pub struct Session {
     /// Shared subscriptions from this subscription key on have not joined their shares.
     pub(crate) first_unjoined_subscription_key: u64,
     pub(crate) current_chunk: Option<CurrentChunk>,
-    /// The offsets at which logs were truncated, until the connection has called [`Session::invalidate_truncated`].
+    /// The offsets at which logs were truncated, until the connection has called
+    /// [`Session::invalidate_truncated`].
     pub(crate) truncations: PartitionOffsets,
     /// Empty unless a subscription has begun while a transaction was open.
     pub(crate) pre_subscription_records: Vec<PreSubscriptionRecords>,
@@ -106,9 +108,11 @@ pub(crate) struct KeyedSubscription {
     pub subscription: Subscription,
 }
 
-/// Records that are older than a subscription, and that an open transaction held back when it began.
+/// Records that are older than a subscription, and that an open transaction held back when it
+/// began.
 ///
-/// The shards had not seen them either, so those with the retain flag complete its retained messages.
+/// The shards had not seen them either, so those with the retain flag complete its retained
+/// messages.
 pub(crate) struct PreSubscriptionRecords {
     pub subscription_key: u64,
     pub partition: PartitionId,
@@ -249,7 +253,8 @@ impl CurrentChunk {
 }
 
 impl Session {
-    /// Asks the shard to reserve `bytes` for a retained message of `mqtt_topic`. Returns false if it is full.
+    /// Asks the shard to reserve `bytes` for a retained message of `mqtt_topic`. Returns false if
+    /// it is full.
     pub(crate) async fn reserve_retained_space(
         &self,
         mqtt_topic: &str,
@@ -262,13 +267,15 @@ impl Session {
 }
 
 impl MqttAgent {
-    /// Deducts `bytes` for a retained message from this node's allowance. Returns false if the shard has to reserve them instead.
+    /// Deducts `bytes` for a retained message from this node's allowance. Returns false if the
+    /// shard has to reserve them instead.
     pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
         self.fanout
             .shard_client
             .use_retained_allowance(mqtt_topic, bytes)
     }
-    /// Claims the session of this agent's client id, and takes it over from another connection if necessary. If an earlier session is resumed, this also returns its progress.
+    /// Claims the session of this agent's client id, and takes it over from another connection if
+    /// necessary. If an earlier session is resumed, this also returns its progress.
     pub async fn attach(
         self,
         request: AttachRequest,
@@ -321,7 +328,8 @@ impl MqttAgent {
             replaces: None,
         };
 
-        // From here on, a failure releases the session: a claim may count although its reply was lost.
+        // From here on, a failure releases the session: a claim may count although its reply was
+        // lost.
         let mut session = Session::new(
             self,
             token,
@@ -376,8 +384,8 @@ impl MqttAgent {
         ))
     }
 
-    /// Checks that the client may publish its will, and charges it to the quota. Returns `None` for a will that is dropped
-    /// silently.
+    /// Checks that the client may publish its will, and charges it to the quota. Returns `None` for
+    /// a will that is dropped silently.
     async fn check_will(&self, will: Option<Box<Will>>) -> Result<Option<Box<Will>>> {
         let Some(Will { message, .. }) = will.as_deref() else {
             return Ok(None);
@@ -412,7 +420,9 @@ impl MqttAgent {
 }
 
 impl Session {
-    /// Creates an empty session, and registers its inbox for fetched messages. `token` identifies the connection. `release` says what happens to the will and the expiry if the session is dropped.
+    /// Creates an empty session, and registers its inbox for fetched messages. `token` identifies
+    /// the connection. `release` says what happens to the will and the expiry if the session is
+    /// dropped.
     fn new(agent: MqttAgent, token: u64, in_flight_max: u16, release: Release) -> Session {
         Session {
             inbox: agent.fanout.shard_client.inboxes.add(token),
@@ -451,8 +461,8 @@ impl Session {
         self.in_flight_max
     }
 
-    /// Whether the session may have resumed from an older state than its client knows, because an operator has discarded the
-    /// newer ones.
+    /// Whether the session may have resumed from an older state than its client knows, because an
+    /// operator has discarded the newer ones.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
         self.recovery_epoch > 0
@@ -482,7 +492,8 @@ impl Session {
         self.write_flow.is_blocked()
     }
 
-    /// Ready once the connection has to end. Polling also registers the task that new messages wake.
+    /// Ready once the connection has to end. Polling also registers the task that new messages
+    /// wake.
     pub fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         self.inbox.poll_eviction(context)
     }
@@ -493,9 +504,11 @@ impl Session {
         self.has_unsaved_subscriptions
     }
 
-    /// Stores the session. This adds the cursors to the connection's part. One save is under way at a time.
+    /// Stores the session. This adds the cursors to the connection's part. One save is under way at
+    /// a time.
     ///
-    /// After a failure, the connection has to end. [`Kind::NotHeld`] says that another connection has the session.
+    /// After a failure, the connection has to end. [`Kind::NotHeld`] says that another connection
+    /// has the session.
     pub fn save(&mut self, progress: Progress) -> impl Future<Output = Result<()>> + Send + use<> {
         let agent = self.agent.clone();
         let flow = self.write_flow.clone();
@@ -521,7 +534,8 @@ impl Session {
         }
     }
 
-    /// Detaches the connection from the session. That is stored in the background, however long it takes.
+    /// Detaches the connection from the session. That is stored in the background, however long it
+    /// takes.
     pub fn release(mut self, progress: Progress, release: Release) {
         // A save with the subscriptions may have failed.
         self.has_unsaved_subscriptions = release.expiry_seconds > 0;
@@ -541,7 +555,8 @@ impl Session {
             .map(|entry| (entry.subscription_key, &*entry.subscription.filter))
     }
 
-    /// Invalidates the offsets of sent messages that a log truncation has removed, so that no new record is retransmitted in their place. Call this before each further message joins them.
+    /// Invalidates the offsets of sent messages that a log truncation has removed, so that no new
+    /// record is retransmitted in their place. Call this before each further message joins them.
     pub fn invalidate_truncated<'a>(&mut self, sent: impl Iterator<Item = &'a mut SentMessage>) {
         if !self.truncations.is_empty() {
             for sent in sent {
@@ -551,7 +566,8 @@ impl Session {
         }
     }
 
-    /// Sets the log offset of a sent message to -1 if a log truncation has removed its record. A retransmission then skips it, instead of reading the new record at that offset.
+    /// Sets the log offset of a sent message to -1 if a log truncation has removed its record. A
+    /// retransmission then skips it, instead of reading the new record at that offset.
     fn invalidate_if_truncated(&self, sent: &mut SentMessage) {
         if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
             &mut sent.source
@@ -574,10 +590,12 @@ impl Session {
         find_subscription(&self.subscriptions, subscription_key)
     }
 
-    /// Builds the next save request. It has the subscriptions only if they have changed, and the progress only if the session is persistent.
+    /// Builds the next save request. It has the subscriptions only if they have changed, and the
+    /// progress only if the session is persistent.
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
         let progress = progress.map(|progress| self.add_cursors(progress));
-        // The subscriptions are about to be written, so first drop the start offsets that they no longer need.
+        // The subscriptions are about to be written, so first drop the start offsets that they no
+        // longer need.
         if self.has_unsaved_subscriptions
             && let Some(progress) = &progress
         {
@@ -606,7 +624,9 @@ impl Session {
 
     /// A subscription as it is stored for the next connection.
     ///
-    /// An open transaction can delay records that are older than the subscription, so that they arrive after it began. The stored start offsets (`since`) are moved past those records, so that the next connection does not deliver them.
+    /// An open transaction can delay records that are older than the subscription, so that they
+    /// arrive after it began. The stored start offsets (`since`) are moved past those records, so
+    /// that the next connection does not deliver them.
     fn to_stored(
         &self,
         KeyedSubscription {
@@ -629,9 +649,12 @@ impl Session {
         stored
     }
 
-    /// The retained messages that the next connection still has to send, as a filter and the last MQTT topic sent.
+    /// The retained messages that the next connection still has to send, as a filter and the last
+    /// MQTT topic sent.
     ///
-    /// Some retained messages may be in records from before a subscription that an open transaction still delays. The next connection skips those records. So such a subscription gets all its retained messages again.
+    /// Some retained messages may be in records from before a subscription that an open transaction
+    /// still delays. The next connection skips those records. So such a subscription gets all its
+    /// retained messages again.
     fn pending_retained(&self) -> Vec<PendingRetained> {
         let mut pending_by_key = BTreeMap::new();
         for RetainedCursor {
@@ -666,7 +689,8 @@ impl Session {
         pending_by_key.into_values().collect()
     }
 
-    /// Completes the connection's progress with the session's next offset in each partition, their leader epochs, and the retained messages that are not sent yet.
+    /// Completes the connection's progress with the session's next offset in each partition, their
+    /// leader epochs, and the retained messages that are not sent yet.
     fn add_cursors(&mut self, mut progress: Progress) -> Progress {
         let leader_epochs = self.leader_epochs();
         let mut cursors = self
@@ -696,7 +720,8 @@ impl Session {
         }
     }
 
-    /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.
+    /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude
+    /// nothing any more.
     fn forget_reached_starts(&mut self, cursors: &PartitionOffsets) {
         for KeyedSubscription { subscription, .. } in &mut self.subscriptions {
             subscription
@@ -710,7 +735,8 @@ impl Session {
     }
 }
 
-/// Estimates the bytes of a session's save request, for the produce quota. Its QoS 2 batches are left out, because they are charged when they are appended.
+/// Estimates the bytes of a session's save request, for the produce quota. Its QoS 2 batches are
+/// left out, because they are charged when they are appended.
 fn size_of(
     Save {
         subscriptions,
@@ -729,7 +755,8 @@ fn size_of(
 }
 
 impl Drop for Session {
-    /// Unregisters the subscriptions from this node, and releases the session at its shard in the background.
+    /// Unregisters the subscriptions from this node, and releases the session at its shard in the
+    /// background.
     fn drop(&mut self) {
         let progress = self.final_progress.take();
         let release = self.release;
@@ -744,7 +771,8 @@ impl Drop for Session {
         let client = self.agent.client_id().clone();
         let token = self.token;
         fanout.shard_client.spawn(async move {
-            // Retry until it is stored. Otherwise the session would stay held, and its will unsent, as long as this node lives.
+            // Retry until it is stored. Otherwise the session would stay held, and its will unsent,
+            // as long as this node lives.
             let request = Request::Release(client.clone(), save, release);
             while shard_client
                 .call(&client, request.clone())

@@ -6,14 +6,16 @@ use gateway::{Kind, Result};
 /// EMQX's longest delay.
 const DELAY_SECONDS_MAX: u32 = 4_294_967;
 
-/// Whether only the broker publishes under this name. Mosquitto's bridges report their states below `$SYS` too.
+/// Whether only the broker publishes under this name. Mosquitto's bridges report their states below
+/// `$SYS` too.
 pub(crate) fn is_system_topic(mqtt_topic: &str) -> bool {
     let is_broker_stat =
         mqtt_topic.starts_with("$SYS/broker/") || mqtt_topic.starts_with("$SYS/brokers/");
     is_broker_stat && !names::matches("$SYS/broker/connection/+/state", mqtt_topic)
 }
 
-/// The MQTT topic that a client needs write permission for, to publish to `text`. Fails if no client may.
+/// The MQTT topic that a client needs write permission for, to publish to `text`. Fails if no
+/// client may.
 pub(crate) fn published_name(text: &str) -> Result<&str> {
     let (_, mqtt_topic) = split_delay(text)?;
     Kind::Denied.ensure(
@@ -23,7 +25,8 @@ pub(crate) fn published_name(text: &str) -> Result<&str> {
     Ok(mqtt_topic)
 }
 
-/// Whether a denied message or will is dropped, instead of ending its connection. A bridge must be able to connect without further permissions.
+/// Whether a denied message or will is dropped, instead of ending its connection. A bridge must be
+/// able to connect without further permissions.
 pub(crate) fn drops_denied_silently(config: &MqttConfig, mqtt_topic: &str) -> bool {
     config.drops_denied || mqtt_topic.starts_with("$SYS/")
 }

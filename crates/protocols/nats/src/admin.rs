@@ -41,7 +41,8 @@ pub struct Service {
     pub live: u64,
     /// The calls that wait or run.
     pub waiting: u64,
-    /// The service's calls, ticks or stored events. The count of a node or partition resets when the node restarts or the partition moves.
+    /// The service's calls, ticks or stored events. The count of a node or partition resets when
+    /// the node restarts or the partition moves.
     pub calls: u64,
     /// Those of them that have failed.
     pub errors: u64,
@@ -71,7 +72,9 @@ pub(crate) enum StoredData {
 }
 
 impl NatsAgent {
-    /// Declares a service, or changes its options. A service turns the messages of a subject pattern into calls of actors (`Keyed`), periodic pushes (`Timed`) or records of a topic (`Bound`). Creates the topic that it needs, and returns once all live nodes act on it.
+    /// Declares a service, or changes its options. A service turns the messages of a subject
+    /// pattern into calls of actors (`Keyed`), periodic pushes (`Timed`) or records of a topic
+    /// (`Bound`). Creates the topic that it needs, and returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
         let image = self.gateway().image();
@@ -93,7 +96,8 @@ impl NatsAgent {
                 );
             }
             Mode::Timed { .. } => {}
-            // ACLs on the service's subjects will open the topic to others, so the caller must be able to write and read it.
+            // ACLs on the service's subjects will open the topic to others, so the caller must be
+            // able to write and read it.
             Mode::Bound(topic) => {
                 self.require_topic_change(Action::Write, topic)?;
                 self.require(Action::Read, Resource::topic(topic))?;
@@ -113,7 +117,9 @@ impl NatsAgent {
         )
     }
 
-    /// Deletes the declaration of the service with this subject pattern. A purge also deletes what its actors have stored, even if the declaration is gone already. Fails if there was nothing to delete.
+    /// Deletes the declaration of the service with this subject pattern. A purge also deletes what
+    /// its actors have stored, even if the declaration is gone already. Fails if there was nothing
+    /// to delete.
     pub(crate) async fn delete_service(
         &self,
         pattern: &str,
@@ -139,7 +145,8 @@ impl NatsAgent {
         } else {
             0
         };
-        // The actors are spread over the partitions (shards) of `__actors`, so each leader has to delete its part.
+        // The actors are spread over the partitions (shards) of `__actors`, so each leader has to
+        // delete its part.
         for shard_index in (0..).take(shards_to_purge) {
             let purge = || async move {
                 let node = router
@@ -168,7 +175,8 @@ impl NatsAgent {
         }
     }
 
-    /// Lists the declared services, each with its number of workers and its call stats, summed over the nodes that respond.
+    /// Lists the declared services, each with its number of workers and its call stats, summed over
+    /// the nodes that respond.
     pub async fn services(&self) -> Result<Vec<Service>> {
         self.require_cluster_permission(Action::Describe)?;
         let router = &self.router;
@@ -246,7 +254,8 @@ impl NatsAgent {
         Ok(services.iter().map(describe).collect())
     }
 
-    /// Collects from all nodes up to `count` active actors of a service, those with the most waiting calls first.
+    /// Collects from all nodes up to `count` active actors of a service, those with the most
+    /// waiting calls first.
     pub async fn live_actors(&self, pattern: &str, count: usize) -> Result<Vec<LiveActor>> {
         self.require_cluster_permission(Action::Describe)?;
         self.gateway()
@@ -280,7 +289,9 @@ impl NatsAgent {
             .collect())
     }
 
-    /// Returns the future that handles a client's request to the broker itself, and replies to it. The only one is `$WALSER.DECLARE`, which declares a service from a subject pattern and a mode in JSON.
+    /// Returns the future that handles a client's request to the broker itself, and replies to it.
+    /// The only one is `$WALSER.DECLARE`, which declares a service from a subject pattern and a
+    /// mode in JSON.
     pub(crate) fn handle_broker_request(&self, request: OwnedMessage) -> crate::session::Pause {
         let agent = self.clone();
         Box::pin(async move {
@@ -319,7 +330,8 @@ impl NatsAgent {
 }
 
 impl SubjectRouter {
-    /// Stores a service's declaration in the cluster metadata, or deletes it with `None`, and waits for the other nodes.
+    /// Stores a service's declaration in the cluster metadata, or deletes it with `None`, and waits
+    /// for the other nodes.
     async fn store_declaration(
         self: &Arc<SubjectRouter>,
         pattern: &str,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::driver::router::SubjectRouter;
 use gateway::Agent;
 
-/// The gateway's [`Agent`], which runs operations with one caller's permissions and quotas, extended by the operations of NATS.
+/// The gateway's [`Agent`], which runs operations with one caller's permissions and quotas,
+/// extended by the operations of NATS.
 #[derive(Clone)]
 pub struct NatsAgent {
     agent: Agent,

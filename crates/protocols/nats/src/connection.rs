@@ -1,4 +1,5 @@
-//! A connection after authentication: reads within the memory budget, sends its messages, pings it, and disconnects it if it is too slow.
+//! A connection after authentication: reads within the memory budget, sends its messages, pings it,
+//! and disconnects it if it is too slow.
 
 pub(crate) mod handshake;
 mod info;
@@ -77,7 +78,8 @@ enum QueueAccess {
 }
 
 impl ClientConnection {
-    /// Sets up an authenticated NATS connection. From now on, its input buffer counts against its user's memory quota.
+    /// Sets up an authenticated NATS connection. From now on, its input buffer counts against its
+    /// user's memory quota.
     pub(crate) fn new(
         stream: Stream,
         mut input: InputBuffer,
@@ -117,7 +119,8 @@ impl ClientConnection {
         Box::pin(self.close(reason)).await;
     }
 
-    /// Ends the connection's subscriptions, and sends its remaining bytes and any final `-ERR`. A slow consumer gets neither.
+    /// Ends the connection's subscriptions, and sends its remaining bytes and any final `-ERR`. A
+    /// slow consumer gets neither.
     async fn close(self, reason: CloseReason) {
         let ClientConnection {
             mut stream,
@@ -153,10 +156,12 @@ impl ClientConnection {
         }
     }
 
-    /// Reads operations, runs the timers and writes messages, as far as that is possible now. An error is the reason to close the connection.
+    /// Reads operations, runs the timers and writes messages, as far as that is possible now. An
+    /// error is the reason to close the connection.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if self.revocation.poll(context).is_ready() {
-            // A client whose credentials were revoked must not get the messages that are still queued.
+            // A client whose credentials were revoked must not get the messages that are still
+            // queued.
             self.session
                 .send_queue
                 .write(|output| *output = OutputBuffer::default());
@@ -181,7 +186,8 @@ impl ClientConnection {
         self.write_messages(context)
     }
 
-    /// Reads and executes the client's NATS operations, until the socket is empty or an operation has to finish before the next may begin (a pause).
+    /// Reads and executes the client's NATS operations, until the socket is empty or an operation
+    /// has to finish before the next may begin (a pause).
     ///
     /// After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
     fn read_operations(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
@@ -199,7 +205,8 @@ impl ClientConnection {
             }
             self.session.end_batch();
 
-            // The other step is `Yield`: the client has published so much that its subscribers should run first.
+            // The other step is `Yield`: the client has published so much that its subscribers
+            // should run first.
             let ReadStep::Operation { len_max } = next? else {
                 break;
             };
@@ -233,7 +240,8 @@ impl ClientConnection {
         self.message_timer = None;
     }
 
-    /// Pings the client. Fails if the client leaves too many pings unanswered, or sends a large message too slowly.
+    /// Pings the client. Fails if the client leaves too many pings unanswered, or sends a large
+    /// message too slowly.
     fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         let is_reading_paused = self.session.pause.is_some() || self.input.waits_for_memory();
         while self.ping_timer.poll(context).is_ready() {
@@ -253,7 +261,8 @@ impl ClientConnection {
             self.session.write_line(b"PING\r\n");
         }
 
-        // Only a large incomplete message takes memory from the node's budget, so only that has a time limit.
+        // Only a large incomplete message takes memory from the node's budget, so only that has a
+        // time limit.
         let is_arriving =
             !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_INPUT_BYTES;
         if has_lasted(&mut self.message_timer, is_arriving, MESSAGE_TIME, context) {
@@ -262,7 +271,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Writes the connection's queued messages to the socket, within the client's quota. Fails if the client is a slow consumer, or the node has told the connection to close.
+    /// Writes the connection's queued messages to the socket, within the client's quota. Fails if
+    /// the client is a slow consumer, or the node has told the connection to close.
     fn write_messages(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         self.send_info_if_changed();
 
@@ -316,7 +326,8 @@ impl ClientConnection {
             .take_if(|throttle| throttle.poll(context).is_ready());
     }
 
-    /// Registers the task to be woken by the send queue, which publishers fill. With `Dequeue`, it also moves the queue's bytes to the write buffer.
+    /// Registers the task to be woken by the send queue, which publishers fill. With `Dequeue`, it
+    /// also moves the queue's bytes to the write buffer.
     fn poll_send_queue(&mut self, context: &Context<'_>, access: QueueAccess) -> SendQueueStatus {
         let mut queued = self.session.send_queue.state.lock();
         let mut dequeued_messages = 0;
@@ -339,20 +350,24 @@ impl ClientConnection {
         }
     }
 
-    /// Flushes the write buffer to the socket. Returns whether all of it is sent, or discarded after an error.
+    /// Flushes the write buffer to the socket. Returns whether all of it is sent, or discarded
+    /// after an error.
     fn flush_write_buffer(&mut self, context: &mut Context<'_>) -> bool {
         // No NATS frame waits for a session to be saved, so the number of the last save is 0.
         let sent = self.write_buffer.poll_send(context, &mut self.stream, 0);
-        // The connection stays open, because what the peer has sent before may still be readable. The read reports the end.
+        // The connection stays open, because what the peer has sent before may still be readable.
+        // The read reports the end.
         if let Poll::Ready(Err(_)) = sent {
             self.write_buffer = OutputBuffer::default();
         }
         sent.is_ready()
     }
 
-    /// Whether the connection has to be closed as a slow consumer, because its unsent bytes hold memory that the node needs for others.
+    /// Whether the connection has to be closed as a slow consumer, because its unsent bytes hold
+    /// memory that the node needs for others.
     ///
-    /// That is so if the monitor for slow consumers says so, if the client is far behind while the memory for deliveries is full, or if its socket stalls while that memory is over its limit.
+    /// That is so if the monitor for slow consumers says so, if the client is far behind while the
+    /// memory for deliveries is full, or if its socket stalls while that memory is over its limit.
     fn holds_too_much_memory(
         &mut self,
         context: &mut Context<'_>,
@@ -371,11 +386,13 @@ impl ClientConnection {
 
         self.slow_consumer_monitor.should_disconnect(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
-            // Publishers on other nodes are not slowed down by this node's budget, so they can overrun it.
+            // Publishers on other nodes are not slowed down by this node's budget, so they can
+            // overrun it.
             || (unsent.is_some() && self.stall_timer.is_some() && budget.deliveries().is_overrun())
     }
 
-    /// Queues a new `INFO` if the cluster's addresses have changed. The client must support that, and must have got its first `PONG`.
+    /// Queues a new `INFO` if the cluster's addresses have changed. The client must support that,
+    /// and must have got its first `PONG`.
     fn send_info_if_changed(&self) {
         let Session {
             client,

@@ -1,7 +1,8 @@
 //! What every node runs for subjects, with a node's permissions, also if it has no listener.
 //!
-//! The router of a node knows the interests of all nodes, so a message takes at most one hop. A declaration turns the messages of a
-//! pattern into calls of actors, requests of a timed service, or records of a topic.
+//! The router of a node knows the interests of all nodes, so a message takes at most one hop. A
+//! declaration turns the messages of a pattern into calls of actors, requests of a timed service,
+//! or records of a topic.
 
 pub(crate) mod append_queue;
 pub(crate) mod calls;

@@ -1,7 +1,8 @@
 //! The core protocol of NATS over TCP, TLS and WebSocket, and the services and actors on top of it.
 //!
-//! `connection` owns the handshake, pings and unsent bytes, and reads lines with [`subjects::codec`]. A `session` checks what a client
-//! publishes and subscribes to. The `driver` runs on every node, and routes. The crate `actors` is their state machine.
+//! `connection` owns the handshake, pings and unsent bytes, and reads lines with
+//! [`subjects::codec`]. A `session` checks what a client publishes and subscribes to. The `driver`
+//! runs on every node, and routes. The crate `actors` is their state machine.
 //! docs/design/services.md has the reasons.
 
 pub mod admin;
@@ -26,7 +27,8 @@ pub use self::driver::state::ActorState;
 pub use self::metrics::METRICS;
 pub use self::session::connectionless::Reply;
 
-/// Starts what every node runs for NATS subjects and actors, and registers their admin requests and metrics. Any node may lead a partition of actors, so this does not depend on a listener.
+/// Starts what every node runs for NATS subjects and actors, and registers their admin requests and
+/// metrics. Any node may lead a partition of actors, so this does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
     let router = Arc::new(SubjectRouter::new(

@@ -85,7 +85,8 @@ fn dropped(_: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// The stats of all services on this node together, and the memory of what their actors have stored.
+/// The stats of all services on this node together, and the memory of what their actors have
+/// stored.
 fn actor_totals(scrape: &Scrape) -> (ServiceStats, usize) {
     let mut stats = ServiceStats::default();
     let mut stored_bytes = 0;

@@ -19,7 +19,8 @@ const NATS_CONTENT_TYPE: &str = "Content-Type";
 /// A Kafka producer can put any id into a header.
 const ID_BYTES_MAX: usize = 255;
 
-/// Adds a NATS message to a batch as a Kafka record, with its subject as the key. It leaves out the broker's headers, and escapes those that mean something to other protocols.
+/// Adds a NATS message to a batch as a Kafka record, with its subject as the key. It leaves out the
+/// broker's headers, and escapes those that mean something to other protocols.
 pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
     let converted =
         headers::entries(message.headers).filter(|(name, _)| !headers::is_reserved(name));
@@ -45,7 +46,9 @@ pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: 
     );
 }
 
-/// The NATS subject of a Kafka record: its key, if `pattern` matches that. Otherwise it is the pattern, with the key for the first wildcard and `_` for all others. If that is invalid too, all wildcards become `_`.
+/// The NATS subject of a Kafka record: its key, if `pattern` matches that. Otherwise it is the
+/// pattern, with the key for the first wildcard and `_` for all others. If that is invalid too, all
+/// wildcards become `_`.
 pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str> {
     let key = record
         .key
@@ -74,7 +77,8 @@ pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str>
     }
 }
 
-/// Encodes the NATS headers of a Kafka record, with its id, partition and offset. Headers that NATS cannot carry, reserved ones and those beyond the size limit are left out.
+/// Encodes the NATS headers of a Kafka record, with its id, partition and offset. Headers that NATS
+/// cannot carry, reserved ones and those beyond the size limit are left out.
 pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: i64) -> Vec<u8> {
     let block = HeaderBlockBuilder::default()
         .with(headers::PARTITION, partition.to_string())

@@ -30,7 +30,8 @@ use crate::driver::table::RoutingTable;
 use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX};
 use crate::metrics::{DropReason, PUBLISHED};
 
-/// The longest wait of a publisher for delivery memory. With a longer one, it would miss the responses to its pings.
+/// The longest wait of a publisher for delivery memory. With a longer one, it would miss the
+/// responses to its pings.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Clients ask JetStream under this prefix, and report "no responders" as its absence.
@@ -54,7 +55,8 @@ pub struct Client {
     state: Arc<ClientState>,
     batch: DeliveryBatch,
     published: Published,
-    /// Whether its subscriptions have changed since the last flush, so that other nodes may not know them.
+    /// Whether its subscriptions have changed since the last flush, so that other nodes may not
+    /// know them.
     has_unflushed_subscriptions: bool,
     /// Its events that wait to be stored in topics.
     append_queue: Option<Arc<AppendQueue>>,
@@ -68,7 +70,8 @@ struct Published {
 }
 
 impl NatsAgent {
-    /// Registers a connection with this node's NATS router. The messages of its subscriptions go to `sink`. Fails if the node cannot serve or is shutting down.
+    /// Registers a connection with this node's NATS router. The messages of its subscriptions go to
+    /// `sink`. Fails if the node cannot serve or is shutting down.
     pub async fn connect(&self, sink: Arc<dyn MessageSink>, echo: Echo) -> Result<Client> {
         let router = &self.router;
         self.require_node_available()?;
@@ -110,9 +113,12 @@ impl Client {
         &self.agent
     }
 
-    /// Checks and routes a published message. Depending on the service that its subject belongs to, it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor (`Keyed`). Subscribers are woken by [`Client::end_batch`].
+    /// Checks and routes a published message. Depending on the service that its subject belongs to,
+    /// it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor
+    /// (`Keyed`). Subscribers are woken by [`Client::end_batch`].
     ///
-    /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has to await before its next operation.
+    /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has
+    /// to await before its next operation.
     pub fn publish(
         &mut self,
         message: Message<'_>,
@@ -163,13 +169,15 @@ impl Client {
             return Ok(None);
         }
 
-        // Clients take "no responders" to mean that there is no JetStream. Only the broker may send notices.
+        // Clients take "no responders" to mean that there is no JetStream. Only the broker may send
+        // notices.
         if subject.starts_with(JETSTREAM_API_PREFIX) || subject.starts_with(ACTOR_NOTICE_PREFIX) {
             reply_status(&table, headers::NO_RESPONDERS, batch);
             return Ok(None);
         }
 
-        // Reply and callback subjects must not be reserved ones, or a worker's response would end a call of somebody else.
+        // Reply and callback subjects must not be reserved ones, or a worker's response would end a
+        // call of somebody else.
         if is_reserved(reply) || callback_subjects(&message).flatten().any(is_reserved) {
             return Err(OperationError::DeniedReply);
         }
@@ -234,7 +242,8 @@ impl Client {
                     return Ok(None);
                 };
 
-                // A shard that keeps an actor for this connection has to be told when the connection ends.
+                // A shard that keeps an actor for this connection has to be told when the
+                // connection ends.
                 let has_session_actor = options.per == Per::Session;
                 client
                     .is_tracked_by_shards
@@ -255,7 +264,9 @@ impl Client {
         Ok(None)
     }
 
-    /// Checks the permissions and limits of a subscription, and adds it. If its subjects are stored in a topic, this may return a pause, a future to await before the next operation. Messages published after that reach the subscription.
+    /// Checks the permissions and limits of a subscription, and adds it. If its subjects are stored
+    /// in a topic, this may return a pause, a future to await before the next operation. Messages
+    /// published after that reach the subscription.
     pub fn subscribe(
         &mut self,
         sid: &[u8],
@@ -337,7 +348,8 @@ impl Client {
         self.has_unflushed_subscriptions = true;
     }
 
-    /// Returns a future that ends once all nodes know the connection's subscriptions, and its messages for topics are appended or have failed. `None` if that is already so.
+    /// Returns a future that ends once all nodes know the connection's subscriptions, and its
+    /// messages for topics are appended or have failed. `None` if that is already so.
     pub fn flush(&mut self) -> Option<Pause> {
         let must_sync_nodes = std::mem::take(&mut self.has_unflushed_subscriptions)
             // A cluster of one node has nobody to tell.
@@ -361,7 +373,9 @@ impl Client {
         self.batch.bytes >= ROUND_BYTES_MAX
     }
 
-    /// Ends a batch of publishes, and wakes their subscribers. Returns a pause, a future to await before the next operation, if the subscribers, the log, the node's memory or the quota cannot keep up.
+    /// Ends a batch of publishes, and wakes their subscribers. Returns a pause, a future to await
+    /// before the next operation, if the subscribers, the log, the node's memory or the quota
+    /// cannot keep up.
     pub fn end_batch(&mut self) -> Option<Pause> {
         let DeliveryBatch {
             is_congested,
@@ -393,7 +407,8 @@ impl Client {
             .filter(|queue| queue.bytes() > queued_max)
             .cloned();
 
-        // Plain messages cannot wait in a log, so the publisher waits until there is memory for the next ones.
+        // Plain messages cannot wait in a log, so the publisher waits until there is memory for the
+        // next ones.
         let mut reservation = self
             .agent
             .gateway()
@@ -421,7 +436,8 @@ impl Client {
         Some(pausing.boxed())
     }
 
-    /// Charges sent bytes to the caller's quota. Returns the pause that the connection has to make before it sends more.
+    /// Charges sent bytes to the caller's quota. Returns the pause that the connection has to make
+    /// before it sends more.
     #[must_use]
     pub fn charge_sent(&self, bytes: usize) -> Option<broker::security::ClientThrottle> {
         self.agent
@@ -453,7 +469,9 @@ enum Responder {
 
 /// Checks that a connection may publish a message, and may name its reply and callback subjects.
 ///
-/// Receivers get the permission to reply on those subjects, and the broker replies for a service. So the publisher must be entitled to them. `service` is the one that the message's subject belongs to.
+/// Receivers get the permission to reply on those subjects, and the broker replies for a service.
+/// So the publisher must be entitled to them. `service` is the one that the message's subject
+/// belongs to.
 fn authorize_publish(
     agent: &NatsAgent,
     client: &ClientState,
@@ -514,7 +532,8 @@ fn is_reserved(subject: &str) -> bool {
         .any(|prefix| subject.starts_with(prefix))
 }
 
-/// Writes a denied access to the audit log, and returns the error. The subject is truncated, because the log's lines must not grow with what a client sends.
+/// Writes a denied access to the audit log, and returns the error. The subject is truncated,
+/// because the log's lines must not grow with what a client sends.
 fn audit_denial(agent: &NatsAgent, action: Action, subject: &str) -> OperationError {
     let subject = format!(
         "subject {}",

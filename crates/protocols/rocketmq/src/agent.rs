@@ -1,4 +1,5 @@
-//! The entry point for one caller's RocketMQ operations. Those for classic consumers are in `pulling`.
+//! The entry point for one caller's RocketMQ operations. Those for classic consumers are in
+//! `pulling`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use crate::driver::serving::Driver;
 use crate::driver::trace::TraceEvent;
 use gateway::Agent;
 
-/// The gateway's [`Agent`], which runs operations with one caller's permissions and quotas, extended by RocketMQ's operations.
+/// The gateway's [`Agent`], which runs operations with one caller's permissions and quotas,
+/// extended by RocketMQ's operations.
 #[derive(Clone)]
 pub struct RocketAgent {
     agent: Agent,

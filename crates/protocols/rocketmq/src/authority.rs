@@ -1,8 +1,9 @@
 //! Blanks the `:authority` of requests before hyper sees it.
 //!
-//! With several addresses, gRPC's C core (under the Python client) sends the whole list as the authority. That is
-//! no valid URI, and hyper resets the stream. The core writes this header as a plain literal, so it can be
-//! overwritten in place. Its length stays, and so both header tables stay in step. Nothing here needs its value.
+//! With several addresses, gRPC's C core (under the Python client) sends the whole list as the
+//! authority. That is no valid URI, and hyper resets the stream. The core writes this header as a
+//! plain literal, so it can be overwritten in place. Its length stays, and so both header tables
+//! stay in step. Nothing here needs its value.
 
 mod scanner;
 #[cfg(test)]
@@ -27,7 +28,8 @@ impl AuthorityMaskingStream {
 }
 
 impl AsyncRead for AuthorityMaskingStream {
-    /// Reads from the socket, and overwrites the value of any HTTP/2 `:authority` header in the new bytes. gRPC's C core can send a value that hyper would reject.
+    /// Reads from the socket, and overwrites the value of any HTTP/2 `:authority` header in the new
+    /// bytes. gRPC's C core can send a value that hyper would reject.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,6 +1,7 @@
 //! One call: who makes it, its deadline, and which topics and groups it may use.
 //!
-//! A handler gets the name of a topic or a group only from here. A caller without the permission learns nothing else about it.
+//! A handler gets the name of a topic or a group only from here. A caller without the permission
+//! learns nothing else about it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,7 +68,8 @@ impl Call {
             headers,
             deadline,
         };
-        // The first valid call removes the connection from the count of unauthenticated connections.
+        // The first valid call removes the connection from the count of unauthenticated
+        // connections.
         if !connection.is_active.swap(true, Ordering::Relaxed) {
             connection.unauthenticated_slot.lock().take();
         }
@@ -78,13 +80,16 @@ impl Call {
         header(&self.headers, "x-mq-client-id")
     }
 
-    /// Whether the client's push consumer processes a batch in order. Go's continues past a failed message, and Node's hardly waits before a retry. So the broker enforces the order for all clients that are not known to do it.
+    /// Whether the client's push consumer processes a batch in order. Go's continues past a failed
+    /// message, and Node's hardly waits before a retry. So the broker enforces the order for all
+    /// clients that are not known to do it.
     pub(crate) fn client_preserves_order(&self) -> bool {
         matches!(header(&self.headers, "x-mq-language"), "JAVA" | "PYTHON")
     }
 
-    /// Whether the client understands a retry policy with a list of delays. The Node.js client, which calls itself HTTP, ignores one, and
-    /// its lite consumer would then dead-letter a message after one failure.
+    /// Whether the client understands a retry policy with a list of delays. The Node.js client,
+    /// which calls itself HTTP, ignores one, and its lite consumer would then dead-letter a message
+    /// after one failure.
     pub(crate) fn client_supports_delay_list(&self) -> bool {
         header(&self.headers, "x-mq-language") != "HTTP"
     }
@@ -93,7 +98,8 @@ impl Call {
         self.deadline.saturating_sub(self.server.now())
     }
 
-    /// Fails with `Forbidden` unless the ACLs allow `action` on `resource`. `name` is the resource's name for the error message.
+    /// Fails with `Forbidden` unless the ACLs allow `action` on `resource`. `name` is the
+    /// resource's name for the error message.
     pub(crate) fn authorize(
         &self,
         action: Action,
@@ -109,7 +115,8 @@ impl Call {
         self.agent.require(action, resource).map_err(forbidden)
     }
 
-    /// Translates a client's topic name to the broker's, and checks the caller's permission for `action`. `%DLQ%<group>` stands for the group's dead-letter topic. The topic need not exist.
+    /// Translates a client's topic name to the broker's, and checks the caller's permission for
+    /// `action`. `%DLQ%<group>` stands for the group's dead-letter topic. The topic need not exist.
     pub(crate) fn authorized_topic_name(&self, requested: &Name, action: Action) -> Result<String> {
         let name = match requested.name.strip_prefix(DEAD_LETTER_PREFIX) {
             Some(group) => {
@@ -136,7 +143,8 @@ impl Call {
             .topic(&self.authorized_topic_name(requested, action)?)
     }
 
-    /// Translates a client's group name to the broker's, and checks that the caller may consume as that group.
+    /// Translates a client's group name to the broker's, and checks that the caller may consume as
+    /// that group.
     pub(crate) fn authorized_group(&self, requested: &Name) -> Result<Arc<str>> {
         let name = self.to_broker_name(requested, &requested.name, Code::BadGroup)?;
         Code::BadGroup.ensure(
@@ -147,7 +155,8 @@ impl Call {
         Ok(name.into())
     }
 
-    /// Converts a topic or group `name` to the broker's form. Its namespace is that of `resource`, or else that of the call's header. Fails with `code` if the name is invalid.
+    /// Converts a topic or group `name` to the broker's form. Its namespace is that of `resource`,
+    /// or else that of the call's header. Fails with `code` if the name is invalid.
     fn to_broker_name(&self, resource: &Name, name: &str, code: Code) -> Result<String> {
         let namespace = if resource.namespace.is_empty() {
             header(&self.headers, "x-mq-namespace")

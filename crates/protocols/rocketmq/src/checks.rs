@@ -29,7 +29,9 @@ impl TransactionChecker for GrpcServerState {
 }
 
 impl GrpcServerState {
-    /// Asks a random eligible producer on this node whether to commit `half_message`, the message of an open transaction. The producer replies with EndTransaction, at any node. Returns `None` if no check was sent.
+    /// Asks a random eligible producer on this node whether to commit `half_message`, the message
+    /// of an open transaction. The producer replies with EndTransaction, at any node. Returns
+    /// `None` if no check was sent.
     async fn send_check_to_producer(
         &self,
         topic: &str,
@@ -40,7 +42,8 @@ impl GrpcServerState {
         let now = self.now();
         let entry = half_message.entry();
 
-        // A producer group marks the transaction of a classic client, which the Remoting listener checks instead.
+        // A producer group marks the transaction of a classic client, which the Remoting listener
+        // checks instead.
         if header_text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
         }

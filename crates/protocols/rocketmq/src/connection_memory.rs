@@ -1,10 +1,11 @@
 //! Lets the messages of one gRPC connection wait for memory together.
 //!
 //! HTTP/2 interleaves calls, and they share one window. A call that waited alone would fill that
-//! window, and stall the calls that hold the memory. So what a call cannot take from the budget at once
-//! is charged to its connection, which waits and borrows like one of AMQP with its channels.
+//! window, and stall the calls that hold the memory. So what a call cannot take from the budget at
+//! once is charged to its connection, which waits and borrows like one of AMQP with its channels.
 //!
-//! Invariant: all calls run in the connection's task, and [`ConnectionMemory::poll`] runs after them.
+//! Invariant: all calls run in the connection's task, and [`ConnectionMemory::poll`] runs after
+//! them.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -53,7 +54,9 @@ impl ConnectionMemory {
         })
     }
 
-    /// Adjusts the connection's reservation in the node's memory budget to what its gRPC calls need, and wakes the calls that may read on. Fails if the client stalls in the middle of a message, so that the connection has to close.
+    /// Adjusts the connection's reservation in the node's memory budget to what its gRPC calls
+    /// need, and wakes the calls that may read on. Fails if the client stalls in the middle of a
+    /// message, so that the connection has to close.
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Result<(), PeerStalled> {
         let State {
             reservation,
@@ -68,7 +71,8 @@ impl ConnectionMemory {
             waiting_calls.drain(..).for_each(Waker::wake);
         }
 
-        // Only a large incomplete message holds memory of the budget, so only then must the client keep sending.
+        // Only a large incomplete message holds memory of the budget, so only then must the client
+        // keep sending.
         let is_arriving = demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES;
         let awaited = if is_arriving {
             AwaitedFromPeer::Input
@@ -80,7 +84,8 @@ impl ConnectionMemory {
 }
 
 impl CallOverflow {
-    /// Creates the empty record of one gRPC call's request bytes that the node's memory budget cannot cover at once. Such bytes are charged to the call's connection.
+    /// Creates the empty record of one gRPC call's request bytes that the node's memory budget
+    /// cannot cover at once. Such bytes are charged to the call's connection.
     pub(crate) fn new(
         connection_memory: &Arc<ConnectionMemory>,
         quota_owner: QuotaOwner,
@@ -93,7 +98,9 @@ impl CallOverflow {
         }
     }
 
-    /// Lets a small call pass without memory from the budget, unless the connection has too many of them. Heartbeats and acknowledgements then continue while large messages wait. Returns whether the call may pass.
+    /// Lets a small call pass without memory from the budget, unless the connection has too many of
+    /// them. Heartbeats and acknowledgements then continue while large messages wait. Returns
+    /// whether the call may pass.
     pub(crate) fn admit_small_call(&mut self) -> bool {
         let small_calls = &self.connection_memory.small_calls;
         if self.small_call.is_none() && Arc::strong_count(small_calls) <= SMALL_CALLS_MAX {
@@ -102,9 +109,11 @@ impl CallOverflow {
         self.small_call.is_some()
     }
 
-    /// Charges an incomplete gRPC message to the connection: `partial` bytes have arrived, and `missing` more will follow.
+    /// Charges an incomplete gRPC message to the connection: `partial` bytes have arrived, and
+    /// `missing` more will follow.
     ///
-    /// Returns false if the connection's incomplete messages together exceed both the fixed limit and what the node's memory budget lets one client hold for long.
+    /// Returns false if the connection's incomplete messages together exceed both the fixed limit
+    /// and what the node's memory budget lets one client hold for long.
     pub(crate) fn charge_partial_message(&mut self, partial: usize, missing: usize) -> bool {
         self.set_demand(InputUsage {
             partial_bytes: partial,
@@ -129,14 +138,16 @@ impl CallOverflow {
         });
     }
 
-    /// Ready once the node's memory budget covers the buffered requests of all calls on the connection.
+    /// Ready once the node's memory budget covers the buffered requests of all calls on the
+    /// connection.
     pub(crate) fn poll_memory(&self, context: &Context<'_>) -> Poll<()> {
         let State {
             reservation,
             demand,
             waiting_calls,
         } = &mut *self.connection_memory.state.lock();
-        // No waker is needed here. The connection's task calls `ConnectionMemory::poll` next, which registers its own with the budget and then wakes `waiting_calls`.
+        // No waker is needed here. The connection's task calls `ConnectionMemory::poll` next, which
+        // registers its own with the budget and then wakes `waiting_calls`.
         let noop_context = &mut Context::from_waker(Waker::noop());
         let readiness =
             reservation.poll_reserve(noop_context, &self.connection_memory.budget, *demand);

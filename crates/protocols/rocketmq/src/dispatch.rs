@@ -1,6 +1,7 @@
 //! Calls the handler of a request, and encodes its response.
 //!
-//! An error is a RocketMQ status inside a successful gRPC response. Only the telemetry stream and broken requests get gRPC errors.
+//! An error is a RocketMQ status inside a successful gRPC response. Only the telemetry stream and
+//! broken requests get gRPC errors.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
 /// The encoded messages of a response.
 type EncodedMessages = Vec<Vec<u8>>;
 
-/// Serves one gRPC call: authenticates it, reads its request within the node's memory budget, and runs its handler. A handler's error becomes a RocketMQ status in a successful gRPC response.
+/// Serves one gRPC call: authenticates it, reads its request within the node's memory budget, and
+/// runs its handler. A handler's error becomes a RocketMQ status in a successful gRPC response.
 pub(crate) async fn handle_call(
     connection: Arc<GrpcConnection>,
     request: Request<Incoming>,
@@ -42,7 +44,8 @@ pub(crate) async fn handle_call(
         .as_ref()
         .map(|call| budget.quota_owner(call.agent.caller(), "rocketmq"));
     let quota_owner = quota_owner.unwrap_or_default();
-    // Only sends wait for memory. Other calls may be long polls, which would hold borrowed memory for as long as they wait.
+    // Only sends wait for memory. Other calls may be long polls, which would hold borrowed memory
+    // for as long as they wait.
     let when_out_of_memory = if method == "SendMessage" {
         WhenOutOfMemory::Wait
     } else {
@@ -88,7 +91,8 @@ pub(crate) async fn handle_call(
     )
 }
 
-/// Decodes the request of a gRPC method, and returns the future that runs its handler and encodes the response.
+/// Decodes the request of a gRPC method, and returns the future that runs its handler and encodes
+/// the response.
 fn start_handler<'a>(
     call: &'a Call,
     method: &str,
@@ -128,7 +132,8 @@ fn start_handler<'a>(
     })
 }
 
-/// Encodes a response of one message, given its status and its other fields. Protobuf merges concatenated messages.
+/// Encodes a response of one message, given its status and its other fields. Protobuf merges
+/// concatenated messages.
 fn encode_unary(response: (Status, impl Message)) -> EncodedMessages {
     let (status, rest) = response;
     vec![[Outcome { status }.encode_to_vec(), rest.encode_to_vec()].concat()]

@@ -1,6 +1,8 @@
 //! Runs the calls of a connection in the connection's own task.
 //!
-//! Calls are short and share the connection's lock, so spreading them over threads costs more than it gains. In one task, the messages of one read also meet in one batch, and their responses in one write.
+//! Calls are short and share the connection's lock, so spreading them over threads costs more than
+//! it gains. In one task, the messages of one read also meet in one batch, and their responses in
+//! one write.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,7 +25,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 }
 
 impl Executor {
-    /// Polls an HTTP/2 connection, and in the same task the gRPC calls that hyper has spawned for it. The calls are dropped when the connection ends.
+    /// Polls an HTTP/2 connection, and in the same task the gRPC calls that hyper has spawned for
+    /// it. The calls are dropped when the connection ends.
     pub(crate) async fn drive<F: Future>(&self, connection: F) -> F::Output {
         let mut connection = pin!(connection);
         let mut calls = FuturesUnordered::new();

@@ -1,6 +1,7 @@
 //! The bodies of requests and responses, within the broker's memory budget.
 //!
-//! tonic's decoder reserves memory by the length that a peer declares. So [`RequestReader`] splits requests into messages itself, and charges the budget only for what has arrived.
+//! tonic's decoder reserves memory by the length that a peer declares. So [`RequestReader`] splits
+//! requests into messages itself, and charges the budget only for what has arrived.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -34,7 +35,8 @@ pub(crate) enum WhenOutOfMemory {
 
 pub(crate) type Response = hyper::Response<tonic::body::Body>;
 
-/// Reads the messages of a request. A message counts in the memory budget until this is dropped, or asked for the next message.
+/// Reads the messages of a request. A message counts in the memory budget until this is dropped, or
+/// asked for the next message.
 pub(crate) struct RequestReader {
     body: Incoming,
     buffer: BytesMut,
@@ -46,7 +48,9 @@ pub(crate) struct RequestReader {
 }
 
 impl RequestReader {
-    /// Creates the reader of a gRPC request's messages. Their bytes are charged to `grant`, the call's reservation in the node's memory budget. What that cannot cover goes to `overflow`, which charges the connection.
+    /// Creates the reader of a gRPC request's messages. Their bytes are charged to `grant`, the
+    /// call's reservation in the node's memory budget. What that cannot cover goes to `overflow`,
+    /// which charges the connection.
     pub(crate) fn new(
         body: Incoming,
         grant: RequestReservation,
@@ -63,7 +67,9 @@ impl RequestReader {
         }
     }
 
-    /// Reads the next length-prefixed gRPC message of the request, and charges its bytes to the node's memory budget. Returns `None` at the end of the request, or if it breaks off. This is cancel-safe.
+    /// Reads the next length-prefixed gRPC message of the request, and charges its bytes to the
+    /// node's memory budget. Returns `None` at the end of the request, or if it breaks off. This is
+    /// cancel-safe.
     pub(crate) async fn next_message(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         // The previous message has been handled, so release its memory.
         self.granted_bytes = self.granted_bytes.min(self.buffer.len());
@@ -118,7 +124,9 @@ impl RequestReader {
         }
     }
 
-    /// Charges the buffered request bytes to the call's share of the memory budget. If that is exhausted, charges them to the connection, which then waits for memory as a whole. An error names the limit that was hit.
+    /// Charges the buffered request bytes to the call's share of the memory budget. If that is
+    /// exhausted, charges them to the connection, which then waits for memory as a whole. An error
+    /// names the limit that was hit.
     fn charge_buffer(&mut self, bytes_max: usize) -> Result<(), &'static str> {
         let bytes = CALL_OVERHEAD_BYTES + self.buffer.len();
         if self.grant.try_reserve_request(bytes) {

@@ -1,5 +1,5 @@
-//! Shows the gRPC consumers of this node as members of their groups. The coordinator calls such members *guests*. Only tools see them,
-//! because leases need no membership.
+//! Shows the gRPC consumers of this node as members of their groups. The coordinator calls such
+//! members *guests*. Only tools see them, because leases need no membership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::shared::GrpcServerState;
 /// How often a node looks for new consumers, and how long it waits for a coordinator.
 const SCAN_PERIOD: Duration = Duration::from_secs(1);
 
-/// The shortest time between two scans. A scan reads all sessions, so many new consumers should share one.
+/// The shortest time between two scans. A scan reads all sessions, so many new consumers should
+/// share one.
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
 
 const CALLS_AT_ONCE: usize = 64;
@@ -34,7 +35,8 @@ pub(crate) struct ConsumerRegistration {
     filters: Filters,
 }
 
-/// Registers this node's live gRPC consumers at their group coordinators, and keeps renewing them. They join as *guests*: admin tools list them, but they take no part in partition assignment.
+/// Registers this node's live gRPC consumers at their group coordinators, and keeps renewing them.
+/// They join as *guests*: admin tools list them, but they take no part in partition assignment.
 pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
     loop {
         // The pause lets many new consumers share one scan of the sessions.
@@ -90,7 +92,8 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
     }
 }
 
-/// Builds one registration for each consumer group of a session, with all partitions and the filters of its subscribed topics.
+/// Builds one registration for each consumer group of a session, with all partitions and the
+/// filters of its subscribed topics.
 pub(crate) fn registrations_of(
     server: &GrpcServerState,
     session: &Session,
@@ -123,7 +126,8 @@ pub(crate) fn registrations_of(
     by_group.into_values().collect()
 }
 
-/// Removes a stopping consumer from the member lists of its groups. Errors are ignored, since a membership expires without renewals.
+/// Removes a stopping consumer from the member lists of its groups. Errors are ignored, since a
+/// membership expires without renewals.
 pub(crate) async fn leave_groups(registrations: Vec<ConsumerRegistration>) {
     let leave = |registration: ConsumerRegistration| async move {
         let call =

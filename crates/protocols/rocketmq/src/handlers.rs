@@ -1,4 +1,5 @@
-//! The handlers of the calls, one file for each subject. They run on the node that the client is connected to.
+//! The handlers of the calls, one file for each subject. They run on the node that the client is
+//! connected to.
 
 pub(crate) mod lite;
 pub(crate) mod offsets;

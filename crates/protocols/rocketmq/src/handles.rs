@@ -1,6 +1,8 @@
-//! The strings with which a client refers to a message later. Each contains the message's partition and offset.
+//! The strings with which a client refers to a message later. Each contains the message's partition
+//! and offset.
 //!
-//! The leader checks a handle against its queue or against the stored record, so a forged one changes nothing.
+//! The leader checks a handle against its queue or against the stored record, so a forged one
+//! changes nothing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +26,8 @@ pub(crate) struct Receipt {
 }
 
 impl Receipt {
-    /// Parses a receipt handle, which a consumer presents to acknowledge a message. The name of a lite topic (a record key) may follow it, after a slash.
+    /// Parses a receipt handle, which a consumer presents to acknowledge a message. The name of a
+    /// lite topic (a record key) may follow it, after a slash.
     pub(crate) fn parse(text: &str) -> Result<Receipt> {
         let (text, lite_topic) = match text.split_once('/') {
             Some((handle, lite_topic)) => (handle, Some(lite_topic)),
@@ -64,7 +67,8 @@ impl fmt::Display for Receipt {
     }
 }
 
-/// Names a message that consumers cannot see yet: as a transaction id, or as the recall handle of a delayed message.
+/// Names a message that consumers cannot see yet: as a transaction id, or as the recall handle of a
+/// delayed message.
 #[derive(Debug)]
 pub(crate) struct PendingMessageHandle<'a> {
     pub partition: i32,

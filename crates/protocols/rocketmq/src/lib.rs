@@ -1,9 +1,10 @@
-//! RocketMQ: gRPC calls, translated to operations of the gateway. `remoting` does the same for classic clients.
+//! RocketMQ: gRPC calls, translated to operations of the gateway. `remoting` does the same for
+//! classic clients.
 //!
 //! Every node answers every call. A handler checks the request, and asks the caller's agent.
 //!
-//! Invariant: nothing here is durable. Handles and transaction ids name offsets in the log, so a client can go on
-//! at any other node. docs/design/rocketmq.md has the reasons.
+//! Invariant: nothing here is durable. Handles and transaction ids name offsets in the log, so a
+//! client can go on at any other node. docs/design/rocketmq.md has the reasons.
 
 mod agent;
 mod authority;
@@ -41,7 +42,9 @@ use self::driver::transaction_checks::{self, TransactionChecks};
 pub use self::listener::Server;
 pub use self::remoting::RemotingServer;
 
-/// Starts what every node runs for RocketMQ: the handlers of requests between nodes, message tracing and transaction checks. Any node may lead a partition with RocketMQ messages, so this does not depend on a listener.
+/// Starts what every node runs for RocketMQ: the handlers of requests between nodes, message
+/// tracing and transaction checks. Any node may lead a partition with RocketMQ messages, so this
+/// does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
     let node = internal_client.replicas.node.clone();

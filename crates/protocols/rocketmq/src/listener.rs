@@ -34,11 +34,12 @@ use crate::{dispatch, guests, sessions};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a connection is pinged and checked. A response that stays unread for so long closes it.
+/// How often a connection is pinged and checked. A response that stays unread for so long closes
+/// it.
 const HEALTH_CHECK_PERIOD: Duration = Duration::from_secs(30);
 
-/// The reason for closing a connection on an isolated node. Closing matters, because a client tries its next address only when a
-/// connection fails.
+/// The reason for closing a connection on an isolated node. Closing matters, because a client tries
+/// its next address only when a connection fails.
 const NO_QUORUM_REASON: &str = "the node cannot reach a majority of the cluster";
 
 /// The RocketMQ front end of a node.
@@ -49,7 +50,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the gRPC server's background tasks, which renew message leases and group registrations. It does not listen yet.
+    /// Starts the gRPC server's background tasks, which renew message leases and group
+    /// registrations. It does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> Server {
         let random = CheapRandom(gateway.env().random.next_u64().into());
@@ -116,14 +118,16 @@ impl Server {
     }
 }
 
-/// Makes the TLS handshake, and serves gRPC over HTTP/2 until the connection ends or has to be closed.
+/// Makes the TLS handshake, and serves gRPC over HTTP/2 until the connection ends or has to be
+/// closed.
 async fn serve_connection(
     server: Arc<GrpcServerState>,
     stream: Stream,
     permit: ConnectionPermit,
     tls: Tls,
 ) -> io::Result<()> {
-    // A node without quorum closes connections, because only then does a client try its next address.
+    // A node without quorum closes connections, because only then does a client try its next
+    // address.
     if server.gateway.is_isolated() {
         return Err(io::Error::other(NO_QUORUM_REASON));
     }
@@ -177,7 +181,8 @@ async fn serve_connection(
         .serve_connection(TokioIo::new(AuthorityMaskingStream::new(stream)), service);
 
     tokio::select! {
-        // The calls run first, because they may authenticate or queue a response, which the checks below look at.
+        // The calls run first, because they may authenticate or queue a response, which the checks
+        // below look at.
         biased;
         result = executor.drive(http2_connection) => result.map_err(io::Error::other),
         reason = std::future::poll_fn(|context| connection.poll_close_reason(context, &mut backlog)) => Err(io::Error::other(reason)),
@@ -187,7 +192,9 @@ async fn serve_connection(
 }
 
 impl GrpcConnection {
-    /// Ready with a reason once the connection has to be closed: its user has too many connections, it stalls in a message, its unread responses hold memory that others need, or its credentials are no longer valid.
+    /// Ready with a reason once the connection has to be closed: its user has too many connections,
+    /// it stalls in a message, its unread responses hold memory that others need, or its
+    /// credentials are no longer valid.
     fn poll_close_reason(
         &self,
         context: &mut Context<'_>,
@@ -216,11 +223,14 @@ impl GrpcConnection {
             .map(|()| "the authentication has ended")
     }
 
-    /// Checks the connection periodically. Returns a reason once it has to be closed: it is unauthenticated, does not read its responses, or is idle.
+    /// Checks the connection periodically. Returns a reason once it has to be closed: it is
+    /// unauthenticated, does not read its responses, or is idle.
     async fn run_health_checks(&self) -> &'static str {
         let mut idle = Duration::ZERO;
         loop {
-            // Each response holds a clone of the current token until it is sent. This takes the token and leaves a new one. So a clone that is left after the sleep belongs to a response that was unread for a whole period.
+            // Each response holds a clone of the current token until it is sent. This takes the
+            // token and leaves a new one. So a clone that is left after the sleep belongs to a
+            // response that was unread for a whole period.
             let period_token = std::mem::take(&mut *self.period_token.lock());
             sleep(HEALTH_CHECK_PERIOD).await;
 

@@ -1,7 +1,8 @@
 //! Checks the signature of a request.
 //!
-//! Clients sign only their time of day, so a signature can be used again by whoever sees it. Only TLS prevents
-//! that. Every new signature is checked, because a proxy may send the calls of many clients on one connection.
+//! Clients sign only their time of day, so a signature can be used again by whoever sees it. Only
+//! TLS prevents that. Every new signature is checked, because a proxy may send the calls of many
+//! clients on one connection.
 
 use broker::security::{Caller, LoginError};
 use hyper::HeaderMap;
@@ -15,7 +16,8 @@ use crate::status::{Code, Result};
 const SKEW_MS_MAX: u64 = 2 * 24 * 3_600_000;
 
 impl GrpcConnection {
-    /// Authenticates a call by its signature. Skips the check if the headers equal those of the last valid call.
+    /// Authenticates a call by its signature. Skips the check if the headers equal those of the
+    /// last valid call.
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Caller> {
         let gateway = &self.server.gateway;
         let auth = self.server.gateway.guard();

@@ -1,5 +1,5 @@
-//! A message as a record: the body is the value, the message group or the lite topic is the key, and all else is in
-//! headers.
+//! A message as a record: the body is the value, the message group or the lite topic is the key,
+//! and all else is in headers.
 
 pub(crate) mod encoding;
 mod incoming;

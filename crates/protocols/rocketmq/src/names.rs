@@ -14,7 +14,8 @@ pub(crate) const DEAD_LETTER_PREFIX: &str = "%DLQ%";
 /// The name of the cluster, and of its one broker.
 pub(crate) const BROKER_NAME: &str = "walser";
 
-/// Converts a RocketMQ topic or group name to the broker's: `namespace.name`, with dots for percent signs, which Kafka forbids. An error says why the name is invalid.
+/// Converts a RocketMQ topic or group name to the broker's: `namespace.name`, with dots for percent
+/// signs, which Kafka forbids. An error says why the name is invalid.
 pub(crate) fn to_broker_name(namespace: &str, name: &str) -> Result<String, String> {
     if name.is_empty() || namespace.len() + name.len() > NAME_BYTES_MAX {
         return Err(format!("a name has 1 to {NAME_BYTES_MAX} characters"));
@@ -31,7 +32,8 @@ pub(crate) fn to_client_name(name: &str) -> String {
     name.replace('.', "%")
 }
 
-/// Builds the request to create a topic as RocketMQ's clients expect it: it accepts their largest message, and has an index of keys.
+/// Builds the request to create a topic as RocketMQ's clients expect it: it accepts their largest
+/// message, and has an index of keys.
 pub(crate) fn create_topic_request(name: &str, partitions: Option<i32>) -> CreateTopic {
     let configs = BTreeMap::from([
         ("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string()),

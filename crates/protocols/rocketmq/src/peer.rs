@@ -25,7 +25,8 @@ pub(crate) struct GrpcConnection {
     pub send_progress: SendProgress,
     pub memory: Arc<ConnectionMemory>,
     pub revocation: Mutex<LogoutWatcher>,
-    /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
+    /// The connection's slot among those that the limits allow. `None` once its user has too many
+    /// connections.
     pub permit: Mutex<Option<ConnectionPermit>>,
 }
 

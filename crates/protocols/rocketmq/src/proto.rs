@@ -1,6 +1,7 @@
 //! The messages of `apache.rocketmq.v2.MessagingService`. The structs are the schema.
 //!
-//! Only the fields that Walser uses are here. Alternatives are optional fields, which have the same encoding.
+//! Only the fields that Walser uses are here. Alternatives are optional fields, which have the same
+//! encoding.
 
 mod calls;
 mod model;

@@ -43,7 +43,8 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
 
 impl Call {
-    /// Reserves `count` entries in the node's session state, within the limits of the user and the node.
+    /// Reserves `count` entries in the node's session state, within the limits of the user and the
+    /// node.
     pub(crate) fn reserve_session_entries(&self, count: usize) -> Result<PoolReservation> {
         let items =
             self.server
@@ -53,7 +54,8 @@ impl Call {
         items.ok_or_else(|| Code::Busy.with_message(TOO_MANY_ITEMS))
     }
 
-    /// Finds or creates the caller's session, which is this node's in-memory state of one client, and marks it as alive. Fails if the node or the user has too many sessions.
+    /// Finds or creates the caller's session, which is this node's in-memory state of one client,
+    /// and marks it as alive. Fails if the node or the user has too many sessions.
     pub(crate) fn touch_session(&self) -> Result<Arc<Mutex<Session>>> {
         let key = self.session_key();
         let mut table = self.server.sessions.table.lock();
@@ -87,7 +89,9 @@ impl Call {
         })
     }
 
-    /// Finds or creates a session's subscription to a topic in a group. Also registers the group at the broker in the background, so that admin tools list it. That is repeated periodically, and after the topic was recreated or a group was reset.
+    /// Finds or creates a session's subscription to a topic in a group. Also registers the group at
+    /// the broker in the background, so that admin tools list it. That is repeated periodically,
+    /// and after the topic was recreated or a group was reset.
     pub(crate) fn subscription<'a>(
         &self,
         session: &'a mut Session,
@@ -123,7 +127,8 @@ impl Call {
             let agent = self.agent.clone();
             let group = group.clone();
             let topic = topic.clone();
-            // The background task counts as several entries, which limits how many of them a user can start.
+            // The background task counts as several entries, which limits how many of them a user
+            // can start.
             let reservation = self.reserve_session_entries(BATCH_MAX / 16)?;
             let server = self.server.clone();
             env::spawn(async move {
@@ -140,7 +145,8 @@ impl Call {
         Ok(subscription)
     }
 
-    /// Records that the caller produces to a topic, so that it can get transaction checks for it. `name` is the client's name of the topic.
+    /// Records that the caller produces to a topic, so that it can get transaction checks for it.
+    /// `name` is the client's name of the topic.
     pub(crate) fn register_producer_topic(
         &self,
         topic: Arc<str>,
@@ -164,7 +170,9 @@ impl Call {
 
     /// Removes the session of a client that shuts down, and leaves its groups.
     ///
-    /// The client's leases, the locks on the messages that it has received, are shortened to `INVISIBLE_MIN`. It can still acknowledge them for that moment, and then other consumers get them.
+    /// The client's leases, the locks on the messages that it has received, are shortened to
+    /// `INVISIBLE_MIN`. It can still acknowledge them for that moment, and then other consumers get
+    /// them.
     pub(crate) async fn end_session(&self) {
         let Some(session) = self
             .server
@@ -214,7 +222,8 @@ struct Renewal {
     lease_duration: Duration,
 }
 
-/// Periodically renews the message leases (invisible durations) of live push consumers, and removes the sessions of silent clients.
+/// Periodically renews the message leases (invisible durations) of live push consumers, and removes
+/// the sessions of silent clients.
 pub(crate) async fn maintain_sessions(server: Arc<GrpcServerState>) {
     loop {
         env::clock::sleep(RENEWAL_PERIOD).await;
@@ -243,7 +252,8 @@ pub(crate) async fn maintain_sessions(server: Arc<GrpcServerState>) {
     }
 }
 
-/// Collects the message leases of live push consumers that are due for renewal, and schedules the next one after a third of the lease's duration. Stops renewing a lease after `RENEWAL_MAX`.
+/// Collects the message leases of live push consumers that are due for renewal, and schedules the
+/// next one after a third of the lease's duration. Stops renewing a lease after `RENEWAL_MAX`.
 fn due_renewals(server: &GrpcServerState, now: Duration) -> Vec<Renewal> {
     let mut renewals = Vec::new();
     for session in server.sessions.all() {
@@ -279,7 +289,8 @@ fn due_renewals(server: &GrpcServerState, now: Duration) -> Vec<Renewal> {
     renewals
 }
 
-/// Makes a consumer's lease (lock) on a message end `duration` from now. Returns false if the lease is lost for good, and true after success or a transient error.
+/// Makes a consumer's lease (lock) on a message end `duration` from now. Returns false if the lease
+/// is lost for good, and true after success or a transient error.
 async fn renew_lease(
     agent: &RocketAgent,
     receipt: &Receipt,

@@ -54,7 +54,8 @@ pub(crate) struct Status {
 }
 
 impl Code {
-    /// Builds a status with this code. A code that stands for an exceeded limit is also logged and counted.
+    /// Builds a status with this code. A code that stands for an exceeded limit is also logged and
+    /// counted.
     pub(crate) fn with_message(self, message: impl Display) -> Status {
         if matches!(
             self,
@@ -87,7 +88,8 @@ impl Status {
         self.code == code as i32
     }
 
-    /// Combines the statuses of a call's entries: their common status, or `Mixed` if the codes differ.
+    /// Combines the statuses of a call's entries: their common status, or `Mixed` if the codes
+    /// differ.
     pub(crate) fn combine<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
         let Some(first) = entries.next() else {
             return Status::ok();

@@ -1,6 +1,7 @@
 //! The responses of a connection that its client has not read.
 //!
-//! HTTP/2 takes the next chunk of a response only when flow control allows it. So the chunks show the client's progress.
+//! HTTP/2 takes the next chunk of a response only when flow control allows it. So the chunks show
+//! the client's progress.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -53,7 +54,9 @@ impl SendProgress {
         })
     }
 
-    /// Builds a successful gRPC response from encoded messages. Until it is sent, it counts against the memory budget, and holds `period_token`, by which the connection detects a client that does not read.
+    /// Builds a successful gRPC response from encoded messages. Until it is sent, it counts against
+    /// the memory budget, and holds `period_token`, by which the connection detects a client that
+    /// does not read.
     pub(crate) fn build_response(
         &self,
         messages: Vec<Vec<u8>>,
@@ -93,7 +96,8 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    /// Yields the response in chunks, counting each as the client's progress, and then the trailers with gRPC's status OK.
+    /// Yields the response in chunks, counting each as the client's progress, and then the trailers
+    /// with gRPC's status OK.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,

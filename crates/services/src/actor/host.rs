@@ -53,7 +53,8 @@ struct InstanceHandle {
 }
 
 impl Bus {
-    /// Makes this program a worker for the actors of a type. `create` gets the key, and runs for each activation.
+    /// Makes this program a worker for the actors of a type. `create` gets the key, and runs for
+    /// each activation.
     pub async fn host<A: Actor>(
         &self,
         create: impl Fn(&str) -> A + Send + Sync + 'static,
@@ -75,7 +76,8 @@ impl Bus {
 }
 
 impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
-    /// Passes calls and deactivation notices to the actor instances until the service stops. Then waits for their last calls, for at most the timeout `DRAIN`.
+    /// Passes calls and deactivation notices to the actor instances until the service stops. Then
+    /// waits for their last calls, for at most the timeout `DRAIN`.
     async fn run(mut self, mut inbox: WorkerInbox) {
         while let Some(event) = inbox.next().await {
             // Forget the instances that have ended, unless a newer one has replaced them.
@@ -91,14 +93,16 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             }
             match event {
                 Event::Message(message) => self.receive(message).await,
-                // The connection is lost, and the broker gives its actors to other workers. Dropping `keep_alive` ends an instance.
+                // The connection is lost, and the broker gives its actors to other workers.
+                // Dropping `keep_alive` ends an instance.
                 _ => self
                     .instances
                     .values_mut()
                     .for_each(|instance| instance.keep_alive = None),
             }
         }
-        // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive would cancel that call.
+        // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive
+        // would cancel that call.
         let _keep_alives = Vec::from_iter(
             self.instances
                 .drain()
@@ -110,9 +114,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
         .await;
     }
 
-    /// Handles a message of the broker for this type of actor. Its headers name the actor's key and epoch, which identifies one activation of that actor.
+    /// Handles a message of the broker for this type of actor. Its headers name the actor's key and
+    /// epoch, which identifies one activation of that actor.
     ///
-    /// A call goes to that activation's instance, and a deactivation notice ends it. A call without these headers gets an error.
+    /// A call goes to that activation's instance, and a deactivation notice ends it. A call without
+    /// these headers gets an error.
     async fn receive(&mut self, message: OwnedMessage) {
         let header_block = message.headers.clone();
         let names = [headers::SERVICE, headers::KEY, headers::EPOCH];
@@ -144,9 +150,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
         }
     }
 
-    /// Gives a call to the instance of the actor `key`. `epoch` identifies the activation that the broker means, and later ones sort higher.
+    /// Gives a call to the instance of the actor `key`. `epoch` identifies the activation that the
+    /// broker means, and later ones sort higher.
     ///
-    /// If that activation has no running instance, this starts one. It waits for the key's previous instance to end, so that two never overlap.
+    /// If that activation has no running instance, this starts one. It waits for the key's previous
+    /// instance to end, so that two never overlap.
     fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<OwnedMessage>) {
         match self
             .instances

@@ -1,6 +1,8 @@
-//! The task of one activation: activates the actor, runs its calls and timers one by one, and deactivates it.
+//! The task of one activation: activates the actor, runs its calls and timers one by one, and
+//! deactivates it.
 //!
-//! A panic ends the activation, because the instance may be half changed. The durable state is as before that call.
+//! A panic ends the activation, because the instance may be half changed. The durable state is as
+//! before that call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +32,16 @@ pub(super) struct ActorInstance {
     service_info: Arc<ServiceInfo>,
     activation: Activation,
     mailbox: mpsc::UnboundedReceiver<Box<OwnedMessage>>,
-    /// The filter of the subjects that reach this actor. A session has none, because the connection chooses it.
+    /// The filter of the subjects that reach this actor. A session has none, because the connection
+    /// chooses it.
     subject_filter: Option<String>,
 }
 
 impl ActorInstance {
     /// Prepares an instance of the actor `key`, for the activation that `epoch` identifies.
     ///
-    /// Derives from `first_call` a filter of the subjects that reach this actor. The filter detects deadlocks, in which an actor calls itself through other actors.
+    /// Derives from `first_call` a filter of the subjects that reach this actor. The filter detects
+    /// deadlocks, in which an actor calls itself through other actors.
     pub(super) fn new(
         service_info: Arc<ServiceInfo>,
         key: &str,
@@ -49,7 +53,8 @@ impl ActorInstance {
         let subject_filter = if actor_key(pattern, &first_call.subject) == Some(key) {
             Some(pattern.replacen('*', key, 1))
         } else {
-            // A serial service has one actor for all subjects of its pattern, with the key `-`. Any other actor is chosen by the caller's connection, and has no filter.
+            // A serial service has one actor for all subjects of its pattern, with the key `-`. Any
+            // other actor is chosen by the caller's connection, and has no filter.
             (key == "-").then(|| pattern.clone())
         };
         let bus = service_info.bus.clone();
@@ -69,7 +74,9 @@ impl ActorInstance {
         }
     }
 
-    /// Runs the actor instance from `first_call` until it ends by itself, or until `revoked` resolves because the host ends it. Then calls the actor's `deactivate`, with a timeout. That is skipped if the actor has panicked or was never activated.
+    /// Runs the actor instance from `first_call` until it ends by itself, or until `revoked`
+    /// resolves because the host ends it. Then calls the actor's `deactivate`, with a timeout. That
+    /// is skipped if the actor has panicked or was never activated.
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
@@ -93,7 +100,8 @@ impl ActorInstance {
         }
     }
 
-    /// Activates the actor in `active_actor`, and handles its calls one by one. Returns, always with `None`, if the activation fails or no call can come any more.
+    /// Activates the actor in `active_actor`, and handles its calls one by one. Returns, always
+    /// with `None`, if the activation fails or no call can come any more.
     ///
     /// The futures of the actor's methods are boxed, so that an idle actor takes little memory.
     async fn process_calls<A: Actor>(
@@ -114,7 +122,8 @@ impl ActorInstance {
         }
     }
 
-    /// Creates the actor and runs its `activate`. On a failure, it replies to `call` with that and returns `None`.
+    /// Creates the actor and runs its `activate`. On a failure, it replies to `call` with that and
+    /// returns `None`.
     async fn activate<A: Actor>(
         &mut self,
         create: &impl Fn(&str) -> A,
@@ -137,7 +146,9 @@ impl ActorInstance {
         None
     }
 
-    /// Runs a call or a reminder (a durable timer) on the actor, and sends the reply. The reply's headers carry the actor's new state, which the broker commits. Returns false if the actor has panicked.
+    /// Runs a call or a reminder (a durable timer) on the actor, and sends the reply. The reply's
+    /// headers carry the actor's new state, which the broker commits. Returns false if the actor
+    /// has panicked.
     async fn handle_call<A: Actor>(&mut self, actor: &mut A, call: &OwnedMessage) -> bool {
         let started_at = self.service_info.now();
         let handling = async {
@@ -188,7 +199,9 @@ impl ActorInstance {
         .await;
     }
 
-    /// Waits for the actor's next call, and runs its timers meanwhile. Calls and due timers alternate, so that neither starves. `None` if no call can come any more, as after the idle time or a panic.
+    /// Waits for the actor's next call, and runs its timers meanwhile. Calls and due timers
+    /// alternate, so that neither starves. `None` if no call can come any more, as after the idle
+    /// time or a panic.
     async fn next_call<A: Actor>(
         &mut self,
         active_actor: &mut Option<A>,
@@ -203,7 +216,8 @@ impl ActorInstance {
             }
 
             let now = self.activation.now();
-            // Once the mailbox is closed, new calls go to a new instance. A call that is already queued is still returned.
+            // Once the mailbox is closed, new calls go to a new instance. A call that is already
+            // queued is still returned.
             if active_actor.is_none() || now >= idle_deadline {
                 self.mailbox.close();
             }
@@ -220,7 +234,8 @@ impl ActorInstance {
         }
     }
 
-    /// Runs the actor's timer that is most overdue, if one is. Returns false if the actor has panicked.
+    /// Runs the actor's timer that is most overdue, if one is. Returns false if the actor has
+    /// panicked.
     async fn run_due_timer<A: Actor>(&mut self, actor: &mut A) -> bool {
         let now = self.activation.now();
         let timers = self

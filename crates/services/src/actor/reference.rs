@@ -20,7 +20,8 @@ pub struct ActorRef<A> {
 }
 
 impl Bus {
-    /// The actor with a key. The key is one token of a subject, and replaces the pattern's only wildcard.
+    /// The actor with a key. The key is one token of a subject, and replaces the pattern's only
+    /// wildcard.
     #[must_use]
     pub fn actor<A: Actor>(&self, key: &str) -> ActorRef<A> {
         let subject = if key.contains('.') || !A::PATTERN.contains('*') {
@@ -35,7 +36,8 @@ impl Bus {
         }
     }
 
-    /// The actor of a pattern without a wildcard: that of a serial service, or that of this connection's session.
+    /// The actor of a pattern without a wildcard: that of a serial service, or that of this
+    /// connection's session.
     #[must_use]
     pub fn sole_actor<A: Actor>(&self) -> ActorRef<A> {
         ActorRef {
@@ -49,7 +51,8 @@ impl Bus {
 impl<A: Actor> ActorRef<A> {
     /// Calls the actor, and waits for its reply.
     ///
-    /// A call of a durable actor is repeated under one id until the bus's timeout, and one result is accepted.
+    /// A call of a durable actor is repeated under one id until the bus's timeout, and one result
+    /// is accepted.
     pub async fn call(&self, call: &A::Call) -> Result<A::Reply, Error> {
         if A::IS_DURABLE {
             self.call_with_id(&random_name(self.bus.env()), call).await
@@ -58,7 +61,8 @@ impl<A: Actor> ActorRef<A> {
         }
     }
 
-    /// Calls a durable actor under the program's own id. For 10 minutes, a call with that id gets the first reply again.
+    /// Calls a durable actor under the program's own id. For 10 minutes, a call with that id gets
+    /// the first reply again.
     pub async fn call_with_id(&self, id: &str, call: &A::Call) -> Result<A::Reply, Error> {
         let is_valid = (1..=actors::limits::MESSAGE_ID_BYTES_MAX).contains(&id.len())
             && !id.contains(|symbol: char| symbol.is_whitespace() || symbol.is_control());
@@ -71,7 +75,8 @@ impl<A: Actor> ActorRef<A> {
             .await
     }
 
-    /// Calls the actor once, and answers its questions meanwhile; see [`Bus::request_with_callback`].
+    /// Calls the actor once, and answers its questions meanwhile; see
+    /// [`Bus::request_with_callback`].
     pub async fn call_with_callback<Q, R, F>(
         &self,
         call: &A::Call,

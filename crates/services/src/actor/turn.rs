@@ -32,7 +32,8 @@ pub(super) struct Timer {
     pub due: Duration,
 }
 
-/// One call or reminder of an actor. Its changes are committed together, before the caller gets the reply.
+/// One call or reminder of an actor. Its changes are committed together, before the caller gets the
+/// reply.
 #[derive(Debug)]
 pub struct Turn<'a, S> {
     /// The durable state. Change it in place.
@@ -54,7 +55,8 @@ impl Activation {
         &self.key
     }
 
-    /// Names this activation. A later one is greater as text, so another store can refuse the writes of older ones.
+    /// Names this activation. A later one is greater as text, so another store can refuse the
+    /// writes of older ones.
     #[must_use]
     pub fn epoch(&self) -> &str {
         &self.epoch
@@ -66,8 +68,8 @@ impl Activation {
         &self.bus
     }
 
-    /// Runs [`Actor::tick`](crate::Actor::tick) at this interval, between calls. It replaces a timer of the same
-    /// name. A timer ends with the activation, and does not keep that alive.
+    /// Runs [`Actor::tick`](crate::Actor::tick) at this interval, between calls. It replaces a
+    /// timer of the same name. A timer ends with the activation, and does not keep that alive.
     pub fn start_timer(&mut self, name: &str, every: Duration) {
         self.stop_timer(name);
         let due = self.now().saturating_add(every);
@@ -89,7 +91,8 @@ impl Activation {
 }
 
 impl<S> Turn<'_, S> {
-    /// Sets a durable actor's reminder, which outlives the activation. Its name has no space and no comma.
+    /// Sets a durable actor's reminder, which outlives the activation. Its name has no space and no
+    /// comma.
     pub fn set_reminder(&mut self, name: &str, after: Duration) {
         self.reminders.insert(name.to_owned(), Some(after));
     }
@@ -106,7 +109,8 @@ impl<S> Turn<'_, S> {
 }
 
 impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
-    /// Starts an actor's turn for one call. Decodes the durable state that the broker has sent in the call's headers, and remembers its JSON to detect changes.
+    /// Starts an actor's turn for one call. Decodes the durable state that the broker has sent in
+    /// the call's headers, and remembers its JSON to detect changes.
     pub(super) fn begin(
         activation: &'a mut Activation,
         call: &OwnedMessage,
@@ -129,7 +133,9 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
         })
     }
 
-    /// Ends an actor's turn (the handling of one call). Returns the reply headers that tell the broker what to commit: the state if it has changed, the changed reminders (durable timers), and a request to deactivate.
+    /// Ends an actor's turn (the handling of one call). Returns the reply headers that tell the
+    /// broker what to commit: the state if it has changed, the changed reminders (durable timers),
+    /// and a request to deactivate.
     pub(super) fn into_commit_headers(self) -> Result<HeaderBlockBuilder, Failure> {
         let mut commit_headers = HeaderBlockBuilder::default();
         let after = json::encode(&self.state)?;

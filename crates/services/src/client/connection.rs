@@ -1,4 +1,5 @@
-//! The client's task: runs one connection after another, and passes each message to its subscription or request.
+//! The client's task: runs one connection after another, and passes each message to its
+//! subscription or request.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ struct Connection<'a> {
 }
 
 impl Client {
-    /// Connects, and starts the task. The first connection is not retried, so that a wrong address shows at once.
+    /// Connects, and starts the task. The first connection is not retried, so that a wrong address
+    /// shows at once.
     pub(crate) async fn start(
         env: Env,
         dialer: Dialer,
@@ -60,7 +62,8 @@ impl Client {
         }
     }
 
-    /// Sets the client up for a new NATS connection: creates its send buffer, queues all subscriptions again, and wakes the senders that wait. `None` if the client is closed.
+    /// Sets the client up for a new NATS connection: creates its send buffer, queues all
+    /// subscriptions again, and wakes the senders that wait. `None` if the client is closed.
     fn attach(&self, payload_max: usize) -> Option<Arc<SendBuffer>> {
         let mut state = Some(self.state.lock()).filter(|state| !state.is_closed)?;
         let send_buffer = Arc::new(SendBuffer::default());
@@ -75,7 +78,8 @@ impl Client {
         Some(send_buffer)
     }
 
-    /// Fails the pending requests and pings of a lost connection, and tells the subscriptions. Returns whether the client is closed.
+    /// Fails the pending requests and pings of a lost connection, and tells the subscriptions.
+    /// Returns whether the client is closed.
     fn detach(&self) -> bool {
         let mut state = self.state.lock();
         state.send_buffer = None;
@@ -122,7 +126,8 @@ impl ProtocolHandler for Connection<'_> {
 }
 
 impl ClientState {
-    /// Passes a message to its subscription, or to the request that it replies to. `None` if nobody waits for it any more.
+    /// Passes a message to its subscription, or to the request that it replies to. `None` if nobody
+    /// waits for it any more.
     fn deliver(&mut self, sid: &[u8], message: &Message<'_>) -> Option<()> {
         let sid = str::from_utf8(sid).ok()?.parse().ok()?;
         if sid != INBOX_SID {
@@ -140,7 +145,8 @@ impl ClientState {
             .ok()
     }
 
-    /// Fails the request, subscription or next flush that a NATS `-ERR` is about. The protocol offers only the error's text to find that.
+    /// Fails the request, subscription or next flush that a NATS `-ERR` is about. The protocol
+    /// offers only the error's text to find that.
     fn handle_server_error(&mut self, text: &str) {
         let error = || Error::Denied(text.to_owned());
         let mentions = |action: &str, name: &str| text.contains(&format!("{action} \"{name}\""));
@@ -157,7 +163,8 @@ impl ClientState {
                 .for_each(|reply| drop(reply.send(Err(error()))));
         }
 
-        // A new subscription has a ping right behind it, so the first unanswered ping tells which one is meant.
+        // A new subscription has a ping right behind it, so the first unanswered ping tells which
+        // one is meant.
         let pending_sid = self.pongs.front().and_then(|ping| ping.as_ref()?.sid);
         let is_limit = text.starts_with("Maximum Subscriptions") || text == "Invalid Subject";
         let is_named_in_error =

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - a server that asks for TLS gets no byte without it;
-//! - a client with TLS sends no byte without it, and takes no address from the greeting that precedes it.
+//! - a client with TLS sends no byte without it, and takes no address from the greeting that
+//!   precedes it.
 
 use std::io;
 use std::path::Path;
@@ -86,7 +87,8 @@ impl Dialer {
         }
     }
 
-    /// Opens an authenticated connection. Tries each configured or discovered address once, from a random one on, so that clients spread over the nodes.
+    /// Opens an authenticated connection. Tries each configured or discovered address once, from a
+    /// random one on, so that clients spread over the nodes.
     pub(super) async fn dial(&self) -> Result<OpenedStream, Error> {
         let mut addresses = match &self.server {
             Server::Remote(configured) => [&configured[..], &self.discovered.lock()].concat(),
@@ -115,7 +117,8 @@ impl Dialer {
         Err(error)
     }
 
-    /// Dials with backoff until a server accepts. Logs an error only if it differs from the previous one.
+    /// Dials with backoff until a server accepts. Logs an error only if it differs from the
+    /// previous one.
     pub(super) async fn redial(&self) -> OpenedStream {
         let mut backoff = Backoff::new(&self.env, PAUSE_MIN, PAUSE_MAX, Duration::MAX);
         let mut last_error = None;
@@ -158,7 +161,8 @@ impl Dialer {
         connected
     }
 
-    /// Does the NATS handshake: reads the server's `INFO`, starts TLS if it is configured, sends `CONNECT`, and waits until the server has accepted that.
+    /// Does the NATS handshake: reads the server's `INFO`, starts TLS if it is configured, sends
+    /// `CONNECT`, and waits until the server has accepted that.
     async fn handshake(
         &self,
         mut stream: Stream,

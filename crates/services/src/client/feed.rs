@@ -1,7 +1,7 @@
 //! The queue between the connection's task and the reader of some subscriptions.
 //!
-//! The connection never waits for a reader, because the reader may be waiting for a reply. A full queue drops messages
-//! and counts them. The reader learns the count at the position of the gap.
+//! The connection never waits for a reader, because the reader may be waiting for a reply. A full
+//! queue drops messages and counts them. The reader learns the count at the position of the gap.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,7 +24,8 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Subscribes to `filter`, waits until the server has accepted that, and returns the queue of its messages.
+    /// Subscribes to `filter`, waits until the server has accepted that, and returns the queue of
+    /// its messages.
     pub(crate) async fn open(bus: &Bus, filter: &str, group: Option<&str>) -> Result<Feed, Error> {
         let (sender, events) = mpsc::unbounded_channel();
         let backlog = Arc::<Backlog>::default();
@@ -42,7 +43,8 @@ impl Feed {
         Ok(feed)
     }
 
-    /// Adds a further NATS subscription to `filter`, which delivers to the same queue as the existing ones. It is optional: if the server denies it, that is only logged.
+    /// Adds a further NATS subscription to `filter`, which delivers to the same queue as the
+    /// existing ones. It is optional: if the server denies it, that is only logged.
     pub(crate) async fn add_if_allowed(&mut self, filter: &str) -> Result<(), Error> {
         let sink = {
             let state = self.bus.client().state.lock();
@@ -59,7 +61,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Adds a NATS subscription that delivers to `sink`, and waits until the server has accepted it. The server confirms nothing, so a ping follows the `SUB`.
+    /// Adds a NATS subscription that delivers to `sink`, and waits until the server has accepted
+    /// it. The server confirms nothing, so a ping follows the `SUB`.
     async fn subscribe(
         &mut self,
         filter: &str,
@@ -88,9 +91,11 @@ impl Feed {
         await_response(self.bus.timeout, sent.await?).await
     }
 
-    /// Returns the next message or event of these subscriptions, or `None` after the last of them has ended. Cancel safe.
+    /// Returns the next message or event of these subscriptions, or `None` after the last of them
+    /// has ended. Cancel safe.
     ///
-    /// If messages were dropped because the queue was full, an event reports that after the queued messages.
+    /// If messages were dropped because the queue was full, an event reports that after the queued
+    /// messages.
     pub(crate) async fn next(&mut self) -> Option<Event> {
         if self.events.is_empty()
             && let Some(lag_event) = self.backlog.take_lag_event()
@@ -107,7 +112,8 @@ impl Feed {
         Some(event)
     }
 
-    /// Unsubscribes without losing a message that is on its way: a round trip to the server follows the `UNSUB`s. The queue ends after those messages.
+    /// Unsubscribes without losing a message that is on its way: a round trip to the server follows
+    /// the `UNSUB`s. The queue ends after those messages.
     pub(crate) async fn drain(&mut self) {
         let client = self.bus.client();
         let send_buffer = client.state.lock().send_buffer.clone();

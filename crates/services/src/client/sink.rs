@@ -1,4 +1,5 @@
-//! The connection's end of a feed. It queues events, and counts the messages that a full queue drops.
+//! The connection's end of a feed. It queues events, and counts the messages that a full queue
+//! drops.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +14,8 @@ use crate::limits::{ENTRY_BYTES, UNREAD_BYTES_MAX};
 #[derive(Debug)]
 pub(crate) enum Event {
     Message(OwnedMessage),
-    /// The connection has ended. The subscriptions go on with the next one, unless the bus is closed.
+    /// The connection has ended. The subscriptions go on with the next one, unless the bus is
+    /// closed.
     Disconnected,
     /// Messages were dropped, or the server has ended a subscription.
     Failed(Error),
@@ -34,7 +36,8 @@ pub(super) struct Backlog {
 impl Sink {
     /// Queues a message for the subscriber. If the queue is full, drops the message and counts it.
     ///
-    /// The next message that fits is preceded by a lag event with that count, so the subscriber learns where the gap is.
+    /// The next message that fits is preceded by a lag event with that count, so the subscriber
+    /// learns where the gap is.
     pub(super) fn deliver(&self, message: &Message<'_>) {
         if self.backlog.bytes.load(Relaxed) >= UNREAD_BYTES_MAX {
             self.backlog.dropped.fetch_add(1, Relaxed);

@@ -20,7 +20,8 @@ struct Connection {
     is_verbose: AtomicBool,
 }
 
-/// Serves one client of the in-process NATS server: sends `INFO`, runs the connection until it ends, and then removes its subscriptions.
+/// Serves one client of the in-process NATS server: sends `INFO`, runs the connection until it
+/// ends, and then removes its subscriptions.
 pub(super) async fn serve(shared: Arc<HubShared>, stream: Stream) {
     let send_buffer = Arc::new(SendBuffer::default());
     let info = json!({
@@ -65,7 +66,8 @@ impl Connection {
 impl ProtocolHandler for Connection {
     const PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 
-    /// Handles one NATS operation from the client, and confirms it with `+OK` in verbose mode. Fails on one that only a server may send.
+    /// Handles one NATS operation from the client, and confirms it with `+OK` in verbose mode.
+    /// Fails on one that only a server may send.
     fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError> {
         let Connection { shared, id, .. } = self;
         match op {

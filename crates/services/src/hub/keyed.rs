@@ -1,4 +1,5 @@
-//! Drives the broker's state machine of actors. Its records are dropped, so each step is committed at once.
+//! Drives the broker's state machine of actors. Its records are dropped, so each step is committed
+//! at once.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,9 @@ struct HubWorld<'a> {
 }
 
 impl HubState {
-    /// Passes a message of the connection `from` to an actor of the service that is declared with the subject `pattern`. `per` says whether the subject, the connection or nothing distinguishes the service's actors. Returns false if the actor's key is too long.
+    /// Passes a message of the connection `from` to an actor of the service that is declared with
+    /// the subject `pattern`. `per` says whether the subject, the connection or nothing
+    /// distinguishes the service's actors. Returns false if the actor's key is too long.
     pub(super) fn call_actor(
         &mut self,
         from: u64,
@@ -47,7 +50,8 @@ impl HubState {
         }
     }
 
-    /// Applies `change` to the state machine that manages all actors, and sends the replies, notices and calls that result. A worker is a connection that runs actors.
+    /// Applies `change` to the state machine that manages all actors, and sends the replies,
+    /// notices and calls that result. A worker is a connection that runs actors.
     pub(super) fn update_actors(&mut self, change: impl FnOnce(&mut ActorShard, &mut Turn<'_>)) {
         let mut effects = VecDeque::from_iter(self.collect_effects(change));
         while let Some(effect) = effects.pop_front() {
@@ -76,7 +80,8 @@ impl HubState {
                                 },
                             );
                         }
-                        // The worker has no subscription for the call. Telling the state machine may cause further effects.
+                        // The worker has no subscription for the call. Telling the state machine
+                        // may cause further effects.
                         None => effects.extend(self.collect_effects(|shard, turn| {
                             shard.handle_undelivered(worker, ticket, turn);
                         })),
@@ -86,7 +91,9 @@ impl HubState {
         }
     }
 
-    /// Calls `change` with the state machine that manages all actors and with its context (`Turn`), and returns the resulting messages to send. The in-process server stores nothing, so no message has to wait for a commit.
+    /// Calls `change` with the state machine that manages all actors and with its context (`Turn`),
+    /// and returns the resulting messages to send. The in-process server stores nothing, so no
+    /// message has to wait for a commit.
     fn collect_effects(
         &mut self,
         change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
@@ -119,7 +126,8 @@ impl ServiceRegistry for HubWorld<'_> {
         }
     }
 
-    /// Chooses the connection that runs an actor, among the queue subscribers of `subject`. `current` runs it now, and `suspect` is one to avoid if there is another.
+    /// Chooses the connection that runs an actor, among the queue subscribers of `subject`.
+    /// `current` runs it now, and `suspect` is one to avoid if there is another.
     fn choose_worker(
         &self,
         subject: &str,

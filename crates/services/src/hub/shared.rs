@@ -17,7 +17,8 @@ pub(super) struct HubShared {
 }
 
 impl HubShared {
-    /// Runs `change` on the hub's state under its lock, and wakes the timer task if something is now due earlier.
+    /// Runs `change` on the hub's state under its lock, and wakes the timer task if something is
+    /// now due earlier.
     pub(super) fn with_state<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);

@@ -1,4 +1,5 @@
-//! Stored events without storage: numbers them, drops repetitions, and passes them to the subscribers.
+//! Stored events without storage: numbers them, drops repetitions, and passes them to the
+//! subscribers.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +25,9 @@ struct Topic {
 }
 
 impl Topics {
-    /// Imitates the broker's storage of an event in the in-process server: gives it the next offset of the topic `name`, delivers it, and acknowledges it. A duplicate of a recent message id is only acknowledged again.
+    /// Imitates the broker's storage of an event in the in-process server: gives it the next offset
+    /// of the topic `name`, delivers it, and acknowledges it. A duplicate of a recent message id is
+    /// only acknowledged again.
     pub(super) fn append(
         &mut self,
         name: &Arc<str>,

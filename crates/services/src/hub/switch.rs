@@ -1,4 +1,5 @@
-//! Decides what a message means: a plain one, a declaration, a call of a declared service, or a worker's reply.
+//! Decides what a message means: a plain one, a declaration, a call of a declared service, or a
+//! worker's reply.
 //!
 //! It does no I/O, apart from filling send buffers.
 
@@ -20,7 +21,8 @@ use crate::wire::DECLARE_SUBJECT;
 /// The user of every connection, as in a broker without logins.
 pub(super) const PRINCIPAL: &str = "User:ANONYMOUS";
 
-/// The state of the hub, the in-process NATS server: its subscriptions, declared services, actors and timers.
+/// The state of the hub, the in-process NATS server: its subscriptions, declared services, actors
+/// and timers.
 pub(super) struct HubState {
     pub clock: Arc<dyn Clock>,
     pub routes: RoutingTable,
@@ -45,7 +47,9 @@ impl HubState {
         }
     }
 
-    /// Handles a NATS message that the connection `from` has published. Reserved subjects carry a worker's reply to a timer call or an actor call, or the declaration of a service. Any other message is routed.
+    /// Handles a NATS message that the connection `from` has published. Reserved subjects carry a
+    /// worker's reply to a timer call or an actor call, or the declaration of a service. Any other
+    /// message is routed.
     pub(super) fn publish(&mut self, from: u64, message: &Message<'_>) {
         let Message { subject, reply, .. } = *message;
         if let Some(tick_id) = subject.strip_prefix(TICK_REPLY_PREFIX) {
@@ -79,9 +83,12 @@ impl HubState {
         }
     }
 
-    /// Routes a published message by the mode that its subject is declared with, and returns whether anybody has taken it.
+    /// Routes a published message by the mode that its subject is declared with, and returns
+    /// whether anybody has taken it.
     ///
-    /// An undeclared subject is plain NATS. `Keyed` calls an actor, and `Bound` appends to a topic. `Timed` is a value that a worker computes at intervals: a request goes to a worker, and any other message to the subscribers.
+    /// An undeclared subject is plain NATS. `Keyed` calls an actor, and `Bound` appends to a topic.
+    /// `Timed` is a value that a worker computes at intervals: a request goes to a worker, and any
+    /// other message to the subscribers.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
         match self.services.find_covering(message.subject) {
             None => self
@@ -121,7 +128,9 @@ impl HubState {
 
     /// Adds a NATS subscription. An error is the text for `-ERR`.
     ///
-    /// A subject can be declared as timed: a worker then computes its value at intervals. A subscriber outside a queue group joins that subject's timer, and is rejected if there are too many timers.
+    /// A subject can be declared as timed: a worker then computes its value at intervals. A
+    /// subscriber outside a queue group joins that subject's timer, and is rejected if there are
+    /// too many timers.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -155,7 +164,9 @@ impl HubState {
         });
     }
 
-    /// Applies a service declaration, which is the JSON of a subject pattern and its mode. If the mode is timed (a worker computes a value at intervals), starts the timers for the existing subscribers.
+    /// Applies a service declaration, which is the JSON of a subject pattern and its mode. If the
+    /// mode is timed (a worker computes a value at intervals), starts the timers for the existing
+    /// subscribers.
     fn declare(&mut self, payload: &[u8]) -> Result<(), String> {
         let (pattern, mode): (String, Mode) =
             json::decode(payload).map_err(|error| error.to_string())?;
@@ -184,7 +195,8 @@ impl HubState {
         ) && subjects::is_valid_subject(filter)
     }
 
-    /// Runs the actor timeouts and timed pushes that are due. Returns the pause until the next tick.
+    /// Runs the actor timeouts and timed pushes that are due. Returns the pause until the next
+    /// tick.
     pub(super) fn tick(&mut self) -> Duration {
         self.update_actors(ActorShard::tick);
         self.timers
@@ -198,7 +210,8 @@ impl HubState {
         )
     }
 
-    /// Moves the planned tick forward if a change has made something due before it. Returns whether it has.
+    /// Moves the planned tick forward if a change has made something due before it. Returns whether
+    /// it has.
     pub(super) fn bring_tick_forward(&mut self) -> bool {
         let planned_ms = self.next_tick_ms;
         let due_ms = self.next_due_ms();
@@ -206,7 +219,8 @@ impl HubState {
         due_ms < planned_ms
     }
 
-    /// The time at which the next actor timeout or timer is due, on the monotonic clock. `i64::MAX` if there is none.
+    /// The time at which the next actor timeout or timer is due, on the monotonic clock. `i64::MAX`
+    /// if there is none.
     fn next_due_ms(&self) -> i64 {
         let now_ms = self.now_ms();
         let actors_ms = self

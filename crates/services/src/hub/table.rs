@@ -1,6 +1,7 @@
 //! The hub's connections and subscriptions, and the delivery of a message to them.
 //!
-//! Invariant: `router`, `subscriptions` and the `sids` of the connections hold the same subscriptions.
+//! Invariant: `router`, `subscriptions` and the `sids` of the connections hold the same
+//! subscriptions.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -102,7 +103,8 @@ impl RoutingTable {
         self.connections.is_empty()
     }
 
-    /// Adds a NATS subscription. Returns `None` if the connection is gone, or uses this sid already. An error has the words of nats-server.
+    /// Adds a NATS subscription. Returns `None` if the connection is gone, or uses this sid
+    /// already. An error has the words of nats-server.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -143,7 +145,8 @@ impl RoutingTable {
         Ok(Some(route))
     }
 
-    /// Handles the NATS `UNSUB` of the subscription `sid`. It ends once it has delivered `max` messages in total, or at once if it already has.
+    /// Handles the NATS `UNSUB` of the subscription `sid`. It ends once it has delivered `max`
+    /// messages in total, or at once if it already has.
     pub(super) fn unsubscribe(&mut self, connection: u64, sid: &[u8], max: u64) {
         let Some(&id) = self
             .connections
@@ -185,7 +188,8 @@ impl RoutingTable {
             .collect()
     }
 
-    /// A number that chooses a member of a queue group. It is hashed, because a plain counter would always choose the same member if as many other messages lay between.
+    /// A number that chooses a member of a queue group. It is hashed, because a plain counter would
+    /// always choose the same member if as many other messages lay between.
     pub(super) fn next_member_seed(&self) -> usize {
         hash(self.choices.replace(self.choices.get() + 1))
     }
@@ -198,7 +202,9 @@ impl RoutingTable {
             .copied()
     }
 
-    /// Sends a message to all subscribers outside of queue groups, and to the member of each queue group that `member_seed` chooses. Skips the connection `from` if it has turned echo off. Returns whether anybody got it.
+    /// Sends a message to all subscribers outside of queue groups, and to the member of each queue
+    /// group that `member_seed` chooses. Skips the connection `from` if it has turned echo off.
+    /// Returns whether anybody got it.
     pub(super) fn broadcast(
         &mut self,
         from: Option<u64>,
@@ -278,7 +284,8 @@ impl RoutingTable {
         }
     }
 
-    /// Writes a message to the connection of a subscription, and removes the subscription after its last message.
+    /// Writes a message to the connection of a subscription, and removes the subscription after its
+    /// last message.
     pub(super) fn deliver(&mut self, route: Route, message: &Message<'_>) {
         let connection = self.connections.get(&route.connection);
         let Some((connection, subscription)) =

@@ -42,9 +42,11 @@ struct Tick {
 }
 
 impl PushTimers {
-    /// Adds a subscriber to a timed subject, whose value a worker computes at intervals. Returns false if there are too many timers.
+    /// Adds a subscriber to a timed subject, whose value a worker computes at intervals. Returns
+    /// false if there are too many timers.
     ///
-    /// The first subscriber starts the subject's timer. A further one gets the last value at once, unless `subscriber` is `None`.
+    /// The first subscriber starts the subject's timer. A further one gets the last value at once,
+    /// unless `subscriber` is `None`.
     pub(super) fn add_subscriber(
         &mut self,
         subject: &str,
@@ -97,7 +99,9 @@ impl PushTimers {
             .min()
     }
 
-    /// Drives the timed pushes, whose values a worker computes at intervals for the subscribers of a subject. Fails the worker calls that have timed out, and calls a worker for each timer that is due. A timer without subscribers ends.
+    /// Drives the timed pushes, whose values a worker computes at intervals for the subscribers of
+    /// a subject. Fails the worker calls that have timed out, and calls a worker for each timer
+    /// that is due. A timer without subscribers ends.
     pub(super) fn tick(&mut self, now_ms: i64, services: &Services, table: &mut RoutingTable) {
         while let Some((&tick_id, _)) = self
             .running_ticks
@@ -177,7 +181,9 @@ impl PushTimers {
         }
     }
 
-    /// Handles a worker's reply to the timer call `tick_id`, which has computed the next value of a timed subject. Sends the value or the error to the subject's subscribers. An empty value is dropped if the service has `mutes_empty`.
+    /// Handles a worker's reply to the timer call `tick_id`, which has computed the next value of a
+    /// timed subject. Sends the value or the error to the subject's subscribers. An empty value is
+    /// dropped if the service has `mutes_empty`.
     ///
     /// A reply from any other connection than that worker's is ignored.
     pub(super) fn handle_reply(

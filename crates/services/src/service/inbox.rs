@@ -1,4 +1,5 @@
-//! The subscriptions of one worker. It answers `$SRV`, and drains when its [`Service`](super::Service) is dropped.
+//! The subscriptions of one worker. It answers `$SRV`, and drains when its
+//! [`Service`](super::Service) is dropped.
 
 use std::sync::Arc;
 
@@ -19,7 +20,9 @@ pub(crate) struct WorkerInbox {
 }
 
 impl WorkerInbox {
-    /// Subscribes a service's worker to the calls on `filter`, in the bus's queue group. If permitted, also subscribes to the NATS service discovery subjects, and to `notice_subject`, on which the broker reports the deactivation of actors.
+    /// Subscribes a service's worker to the calls on `filter`, in the bus's queue group. If
+    /// permitted, also subscribes to the NATS service discovery subjects, and to `notice_subject`,
+    /// on which the broker reports the deactivation of actors.
     ///
     /// Dropping the returned sender stops the worker.
     pub(crate) async fn open(
@@ -48,7 +51,9 @@ impl WorkerInbox {
         ))
     }
 
-    /// Returns the worker's next call, notice or loss of the connection, and replies to NATS service discovery (`$SRV`) meanwhile. Once the service stops, it unsubscribes, and returns `None` after the calls that were on their way.
+    /// Returns the worker's next call, notice or loss of the connection, and replies to NATS
+    /// service discovery (`$SRV`) meanwhile. Once the service stops, it unsubscribes, and returns
+    /// `None` after the calls that were on their way.
     pub(crate) async fn next(&mut self) -> Option<Event> {
         loop {
             let event = match &mut self.stop {

@@ -31,7 +31,8 @@ struct CallStats {
 }
 
 impl ServiceInfo {
-    /// Describes a service that starts now. Its name is made of the words in `filter`, joined by hyphens.
+    /// Describes a service that starts now. Its name is made of the words in `filter`, joined by
+    /// hyphens.
     pub(super) fn new(bus: &Bus, filter: &str) -> ServiceInfo {
         let words = filter.split(|symbol: char| !symbol.is_ascii_alphanumeric() && symbol != '_');
         let name = format!(
@@ -53,7 +54,8 @@ impl ServiceInfo {
         }
     }
 
-    /// The subjects of discovery requests to all services, to those of this name, and to this worker.
+    /// The subjects of discovery requests to all services, to those of this name, and to this
+    /// worker.
     pub(super) fn discovery_filters(&self) -> [String; 3] {
         let ServiceInfo { name, id, .. } = self;
         [
@@ -99,7 +101,8 @@ impl ServiceInfo {
         }
     }
 
-    /// The reply to the NATS service discovery requests `$SRV.PING`, `$SRV.INFO` and `$SRV.STATS`. `None` for any other verb.
+    /// The reply to the NATS service discovery requests `$SRV.PING`, `$SRV.INFO` and `$SRV.STATS`.
+    /// `None` for any other verb.
     fn describe(&self, verb: &str) -> Option<Value> {
         let kind = format!("io.nats.micro.v1.{}_response", verb.to_ascii_lowercase());
         let mut reply = json!({

@@ -25,7 +25,9 @@ pub(crate) async fn catch_panic<T>(handler: impl Future<Output = T>) -> Result<T
     caught.map_err(|_| Failure::new(500, "The handler has panicked."))
 }
 
-/// Sends the outcome of a service call to the reply `subject`, unless that is empty. A result that exceeds the server's message size is sent as a failure instead. `failure_headers` are added to the reply only if it is a failure.
+/// Sends the outcome of a service call to the reply `subject`, unless that is empty. A result that
+/// exceeds the server's message size is sent as a failure instead. `failure_headers` are added to
+/// the reply only if it is a failure.
 pub(crate) async fn send_reply(
     bus: &Bus,
     subject: &str,

@@ -1,7 +1,8 @@
 //! One suite over every link: in memory, TCP, a Unix socket, and an embedded broker.
 //!
-//! The scenarios of a link run at the same time, so each has subjects of its own. They wait for events, and none asserts
-//! how long something takes. `hub` and `servers` test what only some links have.
+//! The scenarios of a link run at the same time, so each has subjects of its own. They wait for
+//! events, and none asserts how long something takes. `hub` and `servers` test what only some links
+//! have.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

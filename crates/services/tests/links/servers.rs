@@ -1,4 +1,5 @@
-//! How a bus treats what a broker may say: TLS, logins, refusals and other nodes. The tests play the server.
+//! How a bus treats what a broker may say: TLS, logins, refusals and other nodes. The tests play
+//! the server.
 
 use env::Net;
 use env::net::Listener;

@@ -15,9 +15,11 @@ use crate::index::Backup;
 use crate::secrets::is_secret;
 
 impl Backup {
-    /// Returns the newest backup of the same cluster, or `None` if no backup is newer than this one.
+    /// Returns the newest backup of the same cluster, or `None` if no backup is newer than this
+    /// one.
     ///
-    /// Fails if a newer backup cannot be read, because that backup may record a revoked credential or ACL.
+    /// Fails if a newer backup cannot be read, because that backup may record a revoked credential
+    /// or ACL.
     pub async fn newest_of_cluster(&self, bucket: &Bucket) -> Result<Option<Backup>, BackupError> {
         let ids = Backup::list_ids(bucket).await?;
         for id in ids.iter().rev().take_while(|id| **id > self.id) {
@@ -29,7 +31,9 @@ impl Backup {
         Ok(None)
     }
 
-    /// Merges the access control of a `newer` backup into `image`, the metadata of this backup, so that a restore does not bring back revoked access. The result has the newer users, ACLs and keys. `password` decrypts the newer metadata.
+    /// Merges the access control of a `newer` backup into `image`, the metadata of this backup, so
+    /// that a restore does not bring back revoked access. The result has the newer users, ACLs and
+    /// keys. `password` decrypts the newer metadata.
     ///
     /// Also replaces this backup's copy of the push notification topic with the newer one.
     pub fn adopt_access_control_from(
@@ -40,7 +44,8 @@ impl Backup {
     ) -> Result<Image, BackupError> {
         let records = merge_access_control(image, &newer.image(password)?);
 
-        // This topic records which end users of notifications gave their consent, and which were erased.
+        // This topic records which end users of notifications gave their consent, and which were
+        // erased.
         for partition in self
             .partitions
             .iter_mut()
@@ -58,9 +63,11 @@ impl Backup {
     }
 }
 
-/// Returns the metadata records of `old`, with its credentials and permissions replaced by those of `newer`. The deny ACLs of `old` are retained.
+/// Returns the metadata records of `old`, with its credentials and permissions replaced by those of
+/// `newer`. The deny ACLs of `old` are retained.
 fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
-    // A deny ACL may have been removed only because its topic was deleted, and the restore brings that topic back.
+    // A deny ACL may have been removed only because its topic was deleted, and the restore brings
+    // that topic back.
     let protects_old_records = |record: &MetadataRecord| match record {
         MetadataRecord::Policy(change) => match &**change {
             access::PolicyChange::AddAcl(acl) => !acl.allows,
@@ -80,7 +87,8 @@ fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
             .filter(is_access_control_record),
     );
 
-    // A route (such as an AMQP binding) is authorized as the user who created it. If that user was deleted since, the route stays subject to the deleted user's deny ACLs.
+    // A route (such as an AMQP binding) is authorized as the user who created it. If that user was
+    // deleted since, the route stays subject to the deleted user's deny ACLs.
     for (route, author) in old.topology().authors() {
         let user = author.principal.strip_prefix("User:").unwrap_or_default();
         if old.policy().user_id(user) != newer.policy().user_id(user) {
@@ -105,9 +113,11 @@ fn is_access_control_record(record: &MetadataRecord) -> bool {
     }
 }
 
-/// Returns the metadata with all tokens revoked, since any of them may have been revoked after the backup.
+/// Returns the metadata with all tokens revoked, since any of them may have been revoked after the
+/// backup.
 ///
-/// Drops the delegation tokens. Also gives each push notification app a new token epoch: the token of an end user is valid only in the epoch in which it was issued.
+/// Drops the delegation tokens. Also gives each push notification app a new token epoch: the token
+/// of an end user is valid only in the epoch in which it was issued.
 pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, BackupError> {
     let mut records = image.to_records();
     records.retain(|record| match record {
@@ -116,7 +126,8 @@ pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, Backu
     });
 
     for app in image.catalog().apps() {
-        // The epoch is random, because the original cluster or an earlier restore may have used the next one.
+        // The epoch is random, because the original cluster or an earlier restore may have used the
+        // next one.
         let token_epoch = (random.next_u64() >> 32) as u32;
         let app = templates::App {
             token_epoch,

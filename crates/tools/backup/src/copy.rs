@@ -27,7 +27,8 @@ const MAX_CONCURRENT_UPLOADS: usize = 3;
 const BACKUPS_PER_VERIFICATION: u32 = 7;
 /// The most objects that one partition downloads at a time to verify them.
 const MAX_CONCURRENT_VERIFICATIONS: usize = 3;
-/// A manifest is stored after this many objects, which bounds what the run after an interruption has to read again.
+/// A manifest is stored after this many objects, which bounds what the run after an interruption
+/// has to read again.
 const OBJECTS_PER_MANIFEST: usize = 32;
 /// The most restarts of one copy. A copy that needs more would never end.
 const RESTARTS_MAX: usize = 100;
@@ -35,8 +36,8 @@ const RESTARTS_MAX: usize = 100;
 /// How far a copy goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CopyGoal {
-    /// Up to the log's current end. The copy comes from an earlier run, so it is checked first, and drops what the log has deleted
-    /// since.
+    /// Up to the log's current end. The copy comes from an earlier run, so it is checked first, and
+    /// drops what the log has deleted since.
     RevalidateAndCatchUp,
     /// Up to the log's current end.
     CatchUp,
@@ -59,8 +60,8 @@ pub(crate) struct PartitionCopy<'a> {
     existing_objects: HashSet<String>,
     /// Those of `existing_objects` that this run has to verify before it reuses them.
     objects_to_verify: HashSet<String>,
-    /// The end offset of each earlier object, by its first offset. A new object with the same bounds needs no upload, or replaces a
-    /// lost one.
+    /// The end offset of each earlier object, by its first offset. A new object with the same
+    /// bounds needs no upload, or replaces a lost one.
     earlier_object_bounds: BTreeMap<i64, i64>,
     /// The batches that are buffered for the next object.
     open_object: ObjectBuilder,
@@ -95,7 +96,8 @@ impl<'a> PartitionCopy<'a> {
         }
     }
 
-    /// Copies batches from the partition's leader to the bucket until `goal` is reached. Restarts the copy if the log has diverged from it or has deleted the next records.
+    /// Copies batches from the partition's leader to the bucket until `goal` is reached. Restarts
+    /// the copy if the log has diverged from it or has deleted the next records.
     ///
     /// Returns the partition's entry for the backup's index, or `None` if the topic was deleted.
     #[env::boxed]
@@ -127,8 +129,8 @@ impl<'a> PartitionCopy<'a> {
                 return Ok(None);
             };
 
-            // The log start offset moves back only in a recovery. An empty copy has no last batch to compare, so this is its only sign
-            // of one.
+            // The log start offset moves back only in a recovery. An empty copy has no last batch
+            // to compare, so this is its only sign of one.
             let log_start_moved_back =
                 self.saved_partition.last.is_none() && response.start < self.saved_partition.start;
             if response.has_diverged || fetch_offset < response.start || log_start_moved_back {
@@ -169,7 +171,8 @@ impl<'a> PartitionCopy<'a> {
             }
 
             let has_gap = self.append_batches(&response, end_offset).await?;
-            // Compaction has passed the snapshot's end offset, so it may have dropped records in favour of later ones that the backup will not have.
+            // Compaction has passed the snapshot's end offset, so it may have dropped records in
+            // favour of later ones that the backup will not have.
             if has_gap
                 && response.compacted_end > end_offset
                 && matches!(
@@ -199,7 +202,8 @@ impl<'a> PartitionCopy<'a> {
         self.open_object.offsets().end.0
     }
 
-    /// Buffers the fetched batches for the next bucket object, until the copy reaches `end_offset`. Uploads each object that is full.
+    /// Buffers the fetched batches for the next bucket object, until the copy reaches `end_offset`.
+    /// Uploads each object that is full.
     ///
     /// Returns whether any offsets are missing between or inside the batches, as after compaction.
     async fn append_batches(
@@ -226,7 +230,8 @@ impl<'a> PartitionCopy<'a> {
         Ok(has_gap)
     }
 
-    /// Whether the open object should end here, so that its offsets line up with those of an object from an earlier run.
+    /// Whether the open object should end here, so that its offsets line up with those of an object
+    /// from an earlier run.
     fn is_at_earlier_bound(&self) -> bool {
         match self
             .earlier_object_bounds
@@ -237,12 +242,16 @@ impl<'a> PartitionCopy<'a> {
         }
     }
 
-    /// Prepares an incremental copy of the partition. Lists its objects in the bucket, picks the share of them that this run verifies, and decides at which offset the copy resumes.
+    /// Prepares an incremental copy of the partition. Lists its objects in the bucket, picks the
+    /// share of them that this run verifies, and decides at which offset the copy resumes.
     ///
-    /// A compacted log is copied again from its start, because the old copy may lack tombstones. So is a log whose copy has lost an object, or has skipped corrupt records that the leader can serve again.
+    /// A compacted log is copied again from its start, because the old copy may lack tombstones. So
+    /// is a log whose copy has lost an object, or has skipped corrupt records that the leader can
+    /// serve again.
     async fn find_resume_point(&mut self) -> Result<(), BackupError> {
         if self.saved_partition.manifest.is_none() {
-            // A fetch beyond the log's end returns only its offset range. So an empty partition costs no request to the bucket.
+            // A fetch beyond the log's end returns only its offset range. So an empty partition
+            // costs no request to the bucket.
             let log_range = self
                 .source
                 .fetch_batches(&self.saved_partition, i64::MAX, CopyOrigin::ThisRun)
@@ -253,7 +262,8 @@ impl<'a> PartitionCopy<'a> {
             self.saved_partition.start = log_range.start;
         }
 
-        // `reviews` counts the backups of this partition. Each verifies another share of the objects, chosen by a hash of their names.
+        // `reviews` counts the backups of this partition. Each verifies another share of the
+        // objects, chosen by a hash of their names.
         self.saved_partition.reviews = self.saved_partition.reviews.wrapping_add(1);
         let mut max_object_end = 0;
         // Only the names and offsets are needed, so the entries' upload time can be 0.
@@ -297,7 +307,8 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Whether the copy skipped offset ranges that were corrupt on all replicas, and the leader can serve all of them again.
+    /// Whether the copy skipped offset ranges that were corrupt on all replicas, and the leader can
+    /// serve all of them again.
     async fn are_damaged_ranges_repaired(&self) -> Result<bool, BackupError> {
         // Without a last batch, the leader does not check the copy for divergence.
         let without_last_batch = SavedPartition {
@@ -318,7 +329,8 @@ impl<'a> PartitionCopy<'a> {
         Ok(!self.saved_partition.damaged.is_empty())
     }
 
-    /// Downloads those objects of `entries` that this run has to verify. A missing or corrupt one no longer counts as existing, so that it is uploaded again.
+    /// Downloads those objects of `entries` that this run has to verify. A missing or corrupt one
+    /// no longer counts as existing, so that it is uploaded again.
     async fn verify_objects(&mut self, entries: &[ManifestEntry]) -> Result<(), BucketError> {
         let object_prefix = &self.object_prefix;
         let mut downloads = Vec::new();
@@ -343,7 +355,9 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Resumes the copy of a partition after the last object in `manifest_name`, a stored list of the copy's bucket objects. Fails with `Missing` if that list is empty, or if one of its objects is missing or corrupt.
+    /// Resumes the copy of a partition after the last object in `manifest_name`, a stored list of
+    /// the copy's bucket objects. Fails with `Missing` if that list is empty, or if one of its
+    /// objects is missing or corrupt.
     async fn resume_from_manifest(&mut self, manifest_name: String) -> Result<(), BucketError> {
         let manifest = self.object_prefix.get_manifest(&manifest_name).await?;
         let entries = self
@@ -363,7 +377,8 @@ impl<'a> PartitionCopy<'a> {
             return Err(BucketError::Missing(manifest_name));
         };
 
-        // The manifest comes from an interrupted run, so the copy's state has to be rebuilt from its last object.
+        // The manifest comes from an interrupted run, so the copy's state has to be rebuilt from
+        // its last object.
         if self.saved_partition.manifest.as_ref() != Some(&manifest_name) {
             let object = self
                 .object_prefix
@@ -376,7 +391,8 @@ impl<'a> PartitionCopy<'a> {
                 .last()
                 .map(|batch| LastBatch::from_header(&batch.header));
             self.saved_partition.start = self.saved_partition.start.max(first.first);
-            // A manifest of a copy with skipped corrupt ranges is stored as revision 0, which the search for an interrupted run never returns. So this copy has no such ranges.
+            // A manifest of a copy with skipped corrupt ranges is stored as revision 0, which the
+            // search for an interrupted run never returns. So this copy has no such ranges.
             self.saved_partition.damaged.clear();
             self.pending_manifest = Some((*manifest).clone());
             self.open_object = ObjectBuilder::starting_at(Offset(last.end));
@@ -393,7 +409,8 @@ impl<'a> PartitionCopy<'a> {
         self.open_object = ObjectBuilder::starting_at(Offset(start));
     }
 
-    /// Returns the manifest for editing, without the objects below the copy's start offset. Loads the stored manifest on first use.
+    /// Returns the manifest for editing, without the objects below the copy's start offset. Loads
+    /// the stored manifest on first use.
     async fn manifest_mut(&mut self) -> Result<&mut Manifest, BucketError> {
         let manifest = match (self.pending_manifest.take(), &self.saved_partition.manifest) {
             (Some(manifest), _) => manifest,
@@ -405,7 +422,9 @@ impl<'a> PartitionCopy<'a> {
         Ok(manifest)
     }
 
-    /// Turns the buffered batches into one bucket object, and adds it to the manifest (the list of this copy's objects). Starts the upload, unless the bucket already has an intact object of that name.
+    /// Turns the buffered batches into one bucket object, and adds it to the manifest (the list of
+    /// this copy's objects). Starts the upload, unless the bucket already has an intact object of
+    /// that name.
     ///
     /// Stores the manifest at intervals, so that an interrupted backup can resume.
     async fn flush(&mut self) -> Result<(), BackupError> {
@@ -414,12 +433,14 @@ impl<'a> PartitionCopy<'a> {
             return Ok(());
         }
 
-        // The object lists no aborted transactions, because a restored log finds them by their markers.
+        // The object lists no aborted transactions, because a restored log finds them by their
+        // markers.
         let object = std::mem::replace(
             &mut self.open_object,
             ObjectBuilder::starting_at(offsets.end),
         );
-        // The epoch in an object's name is that of the leader that uploads it. A backup is no leader, so it always uses 0.
+        // The epoch in an object's name is that of the leader that uploads it. A backup is no
+        // leader, so it always uses 0.
         let (entry, content) = object.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.manifest_mut().await?.objects.push(entry.clone());
         self.verify_objects(std::slice::from_ref(&entry)).await?;
@@ -454,10 +475,13 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Waits for all uploads, and then stores the manifest (the list of this copy's objects) in the bucket.
+    /// Waits for all uploads, and then stores the manifest (the list of this copy's objects) in the
+    /// bucket.
     async fn store_manifest(&mut self) -> Result<(), BackupError> {
         self.wait_for_uploads(0).await?;
-        // After an interruption, the next run resumes from the manifest with the highest revision. A manifest does not list skipped corrupt ranges, so a copy with such ranges uses revision 0, which is never resumed.
+        // After an interruption, the next run resumes from the manifest with the highest revision.
+        // A manifest does not list skipped corrupt ranges, so a copy with such ranges uses revision
+        // 0, which is never resumed.
         let revision = if self.saved_partition.damaged.is_empty() {
             self.end_offset().unsigned_abs()
         } else {
@@ -472,7 +496,9 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Completes the copy of a partition: uploads the buffered batches, and stores the manifest (the list of the copy's objects) if it has changed. Returns the partition's entry for the backup's index.
+    /// Completes the copy of a partition: uploads the buffered batches, and stores the manifest
+    /// (the list of the copy's objects) if it has changed. Returns the partition's entry for the
+    /// backup's index.
     ///
     /// `initial_start_offset` is the copy's start offset before this run.
     async fn finish(&mut self, initial_start_offset: i64) -> Result<SavedPartition, BackupError> {
@@ -492,7 +518,8 @@ impl<'a> PartitionCopy<'a> {
             None if start_offset == initial_start_offset => {
                 return Ok(self.saved_partition.clone());
             }
-            // Only the start offset has moved. The stored manifest stays valid, but the size changes.
+            // Only the start offset has moved. The stored manifest stays valid, but the size
+            // changes.
             None => {}
         }
 

@@ -4,8 +4,9 @@
 //! 2. From here on, the nodes neither trim nor compact. It copies what has come since.
 //! 3. It takes a [`OffsetSnapshot`], and copies exactly up to that.
 //!
-//! Steps 2 and 3 run again if records were deleted before they were copied, because their effects may lie after the moment. A partition
-//! that keeps failing does not block the others. The backup then has that partition's last good copy, and is incomplete.
+//! Steps 2 and 3 run again if records were deleted before they were copied, because their effects
+//! may lie after the moment. A partition that keeps failing does not block the others. The backup
+//! then has that partition's last good copy, and is incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,15 +30,16 @@ use crate::selection::TopicSelection;
 use crate::snapshot::{OffsetSnapshot, is_durable};
 use crate::source::{ClusterClient, CopyOrigin, TRIM_SUSPENSION_INTERVAL, Trimming};
 
-/// Partitions that are copied at the same time in step 1, and in the later steps, where each has little.
+/// Partitions that are copied at the same time in step 1, and in the later steps, where each has
+/// little.
 const BULK_COPY_CONCURRENCY: usize = 4;
 const CATCH_UP_CONCURRENCY: usize = 16;
 /// How often steps 2 and 3 may run.
 const SNAPSHOT_ATTEMPTS_MAX: usize = 12;
 /// How often a run may lose its lock, and begin again with what it has stored.
 const LOCK_ATTEMPTS_MAX: usize = 10;
-/// The time limit of the first pause of acknowledgements in step 3. It doubles with each attempt, to allow for a high latency to the
-/// cluster.
+/// The time limit of the first pause of acknowledgements in step 3. It doubles with each attempt,
+/// to allow for a high latency to the cluster.
 const FIRST_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long to wait for a partition that has no leader.
 const LEADER_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +89,8 @@ struct CopyTask {
     must_exist: bool,
 }
 
-/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Holds a lock in the bucket, so that `prune` deletes nothing meanwhile, and starts over if that lock expires.
+/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Holds a lock in the
+/// bucket, so that `prune` deletes nothing meanwhile, and starts over if that lock expires.
 ///
 /// The result may be incomplete: see [`Backup::describe_missing_data`].
 #[env::boxed]
@@ -132,7 +135,8 @@ pub async fn create(
                 lock.release().await;
                 report_completion(&client, backup).await;
             }
-            // This leaves a marker, so that `prune` spares the uploaded objects for the next attempt.
+            // This leaves a marker, so that `prune` spares the uploaded objects for the next
+            // attempt.
             _ => lock.release_unfinished().await,
         }
 
@@ -143,8 +147,9 @@ pub async fn create(
     Err(BucketError::Failed("the lock of this backup cannot be renewed".to_owned()).into())
 }
 
-/// Reports a complete backup to the controller, for the metric of the last backup's age. A backup of only some topics is not reported,
-/// because it would hide that the backups of the whole cluster fail.
+/// Reports a complete backup to the controller, for the metric of the last backup's age. A backup
+/// of only some topics is not reported, because it would hide that the backups of the whole cluster
+/// fail.
 async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
     if backup.covers_whole_cluster() {
         // After a failure, the metric errs on the safe side.
@@ -154,7 +159,8 @@ async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
     }
 }
 
-/// Collects the newest copy of each partition from the earlier backups of a cluster, as the base of an incremental backup. Reads from the newest backup to the oldest, and skips corrupt ones.
+/// Collects the newest copy of each partition from the earlier backups of a cluster, as the base of
+/// an incremental backup. Reads from the newest backup to the oldest, and skips corrupt ones.
 async fn load_earlier_copies(
     bucket: &Bucket,
     cluster_identity: Uuid,
@@ -189,7 +195,9 @@ async fn load_earlier_copies(
 }
 
 impl BackupRun<'_> {
-    /// Makes one backup. Copies the bulk of each partition first. Then suspends log trimming and compaction on all nodes, copies the rest up to a consistent snapshot of the end offsets, and stores the backup's index.
+    /// Makes one backup. Copies the bulk of each partition first. Then suspends log trimming and
+    /// compaction on all nodes, copies the rest up to a consistent snapshot of the end offsets, and
+    /// stores the backup's index.
     #[env::boxed]
     async fn run(&mut self) -> Result<Backup, BackupError> {
         let client = self.client;
@@ -216,9 +224,12 @@ impl BackupRun<'_> {
         self.store_index(outcome?).await
     }
 
-    /// Copies each partition exactly up to a consistent snapshot of all end offsets, and returns that snapshot.
+    /// Copies each partition exactly up to a consistent snapshot of all end offsets, and returns
+    /// that snapshot.
     ///
-    /// Tries again with a new snapshot if a partition fails, or if a topic was deleted meanwhile. Gives up once the only failures left are partitions that have failed to catch up twice in a row, or after [`SNAPSHOT_ATTEMPTS_MAX`] attempts.
+    /// Tries again with a new snapshot if a partition fails, or if a topic was deleted meanwhile.
+    /// Gives up once the only failures left are partitions that have failed to catch up twice in a
+    /// row, or after [`SNAPSHOT_ATTEMPTS_MAX`] attempts.
     async fn copy_to_snapshot(&mut self) -> Result<OffsetSnapshot, BackupError> {
         let mut failed_before = BTreeSet::from_iter(self.failures.keys().copied());
         let mut attempts = 0;
@@ -258,7 +269,8 @@ impl BackupRun<'_> {
             .collect()
     }
 
-    /// The newest copy of a partition: from this run, else from an earlier backup, else an empty one.
+    /// The newest copy of a partition: from this run, else from an earlier backup, else an empty
+    /// one.
     fn last_copy(&self, topic: &TopicImage, partition: i32) -> SavedPartition {
         let key = (topic.id.0, partition);
         self.copies
@@ -268,7 +280,8 @@ impl BackupRun<'_> {
             .unwrap_or_else(|| empty_saved_partition(topic, partition))
     }
 
-    /// Copies each selected partition up to its current log end offset, `concurrency` of them at a time. Resets `failures` first.
+    /// Copies each selected partition up to its current log end offset, `concurrency` of them at a
+    /// time. Resets `failures` first.
     async fn catch_up(&mut self, image: &Image, concurrency: usize) -> Result<(), BackupError> {
         let mut tasks = Vec::new();
         for (topic, partition_index) in self.selected_partitions(image) {
@@ -280,14 +293,16 @@ impl BackupRun<'_> {
                 "log.cleaner.delete.retention.ms",
             )
             .and_then(|value| value.parse().ok());
-            // The log may have compacted away tombstones and transaction markers that were written after this run first copied it.
+            // The log may have compacted away tombstones and transaction markers that were written
+            // after this run first copied it.
             let is_stale = is_compacted
                 && self.client.now_ms() - self.began_ms
                     >= tombstone_retention_ms.unwrap_or(DEFAULT_DELETE_RETENTION_MS);
 
             let mut saved_partition = self.last_copy(topic, partition_index);
             saved_partition.is_compacted |= is_compacted;
-            // A copy from an earlier backup must be checked against the log before it is extended. A full backup reuses no such copy.
+            // A copy from an earlier backup must be checked against the log before it is extended.
+            // A full backup reuses no such copy.
             let needs_revalidation = if self.copies.contains_key(&saved_partition.key()) {
                 is_stale
             } else {
@@ -310,9 +325,11 @@ impl BackupRun<'_> {
         self.run_copy_tasks(tasks, concurrency).await
     }
 
-    /// Takes a consistent snapshot of all end offsets, for which the nodes briefly pause their produce acknowledgements.
+    /// Takes a consistent snapshot of all end offsets, for which the nodes briefly pause their
+    /// produce acknowledgements.
     ///
-    /// Retries with a doubled pause while a selected partition is missing from the snapshot, or a topic was deleted meanwhile. At the longest pause, returns the snapshot as it is.
+    /// Retries with a doubled pause while a selected partition is missing from the snapshot, or a
+    /// topic was deleted meanwhile. At the longest pause, returns the snapshot as it is.
     async fn take_offset_snapshot(&self) -> Result<OffsetSnapshot, BackupError> {
         let mut max_pause = FIRST_PAUSE_MAX;
         loop {
@@ -322,7 +339,8 @@ impl BackupRun<'_> {
                 .retain(|topic| self.options.selection.includes(topic));
             let has_all_partitions = self.selected_partitions(&snapshot.image).into_iter().all(
                 |(topic, partition_index)| {
-                    // A partition may be missing if its copy has already failed, or if it belongs to a transient queue.
+                    // A partition may be missing if its copy has already failed, or if it belongs
+                    // to a transient queue.
                     let key = (topic.id.0, partition_index);
                     snapshot.offsets.contains_key(&key)
                         || self.failures.contains_key(&key)
@@ -340,7 +358,8 @@ impl BackupRun<'_> {
         }
     }
 
-    /// Returns a copy task for each partition whose copy ends before its end offset in `snapshot`. Records a failure for each durable partition without a usable end offset.
+    /// Returns a copy task for each partition whose copy ends before its end offset in `snapshot`.
+    /// Records a failure for each durable partition without a usable end offset.
     ///
     /// New partitions come first, because they are the likeliest to be deleted soon.
     fn plan_copy_tasks(&mut self, snapshot: &OffsetSnapshot) -> Vec<CopyTask> {
@@ -396,7 +415,9 @@ impl BackupRun<'_> {
         tasks
     }
 
-    /// Marks those partitions as failed whose logs an unclean recovery may have truncated since `earlier_image`. In such a log, the backup's end offset may belong to other records. Fails if the whole cluster was recovered, which changes its identity.
+    /// Marks those partitions as failed whose logs an unclean recovery may have truncated since
+    /// `earlier_image`. In such a log, the backup's end offset may belong to other records. Fails
+    /// if the whole cluster was recovered, which changes its identity.
     async fn fail_recovered_partitions(
         &mut self,
         earlier_image: &Image,
@@ -430,8 +451,8 @@ impl BackupRun<'_> {
         Ok(())
     }
 
-    /// Runs the tasks, `concurrency` at a time, and records each outcome in `copies` or `failures`. Returns an error only if the whole
-    /// bucket or the whole cluster fails.
+    /// Runs the tasks, `concurrency` at a time, and records each outcome in `copies` or `failures`.
+    /// Returns an error only if the whole bucket or the whole cluster fails.
     async fn run_copy_tasks(
         &mut self,
         tasks: Vec<CopyTask>,
@@ -483,7 +504,9 @@ impl BackupRun<'_> {
         Ok(())
     }
 
-    /// Builds the backup's index entry for a partition whose topic is not selected. The entry has no records, only the log end offset. A restore needs that offset, so that no group's committed offset lies beyond the end of the log.
+    /// Builds the backup's index entry for a partition whose topic is not selected. The entry has
+    /// no records, only the log end offset. A restore needs that offset, so that no group's
+    /// committed offset lies beyond the end of the log.
     async fn offset_only_entry(
         &self,
         saved_partition: SavedPartition,
@@ -513,13 +536,15 @@ impl BackupRun<'_> {
         .emptied()
     }
 
-    /// Completes the backup by writing its index object, with an entry for each partition and the cluster metadata of `snapshot`.
+    /// Completes the backup by writing its index object, with an entry for each partition and the
+    /// cluster metadata of `snapshot`.
     async fn store_index(&mut self, snapshot: OffsetSnapshot) -> Result<Backup, BackupError> {
         let mut partitions = Vec::new();
         for topic in snapshot.image.topics() {
             for (partition_index, _) in (0..).zip(&topic.partitions) {
                 let key = (topic.id.0, partition_index);
-                // A topic that is being restored has only a part of its records, so its copy is incomplete.
+                // A topic that is being restored has only a part of its records, so its copy is
+                // incomplete.
                 if snapshot.image.is_restoring(topic.id) {
                     self.failures.insert(key, RESTORE_UNFINISHED.to_owned());
                 }
@@ -556,7 +581,9 @@ impl BackupRun<'_> {
     }
 }
 
-/// Checks that the cluster responds and that the bucket accepts writes. Called after one partition has failed, to detect a general outage. Otherwise each remaining partition would wait for its own timeout.
+/// Checks that the cluster responds and that the bucket accepts writes. Called after one partition
+/// has failed, to detect a general outage. Otherwise each remaining partition would wait for its
+/// own timeout.
 async fn probe_cluster_and_bucket(
     client: &ClusterClient<'_>,
     bucket: &Bucket,

@@ -1,4 +1,5 @@
-//! The index object of a backup: where each partition ends, and the cluster's metadata (docs/format/bucket.md).
+//! The index object of a backup: where each partition ends, and the cluster's metadata
+//! (docs/format/bucket.md).
 
 use archive::{RemotePartition, seal};
 use base64::Engine;
@@ -28,14 +29,16 @@ pub struct Backup {
     pub cluster_id: String,
     /// The identity of that cluster, which is the bucket prefix of its records.
     pub identity: Uuid,
-    /// When the backup began. It has all records that were acknowledged before this time, and that consumers still needed.
+    /// When the backup began. It has all records that were acknowledged before this time, and that
+    /// consumers still needed.
     pub began_ms: i64,
     /// All partitions end where they did at this time. Release 0.4.0 had no common moment.
     pub moment_ms: Option<i64>,
     /// The topics whose records the backup has. All other topics are saved empty.
     #[serde(default)]
     pub selection: TopicSelection,
-    /// Topics that were deleted around that moment, so that it may lack messages which have moved out of them.
+    /// Topics that were deleted around that moment, so that it may lack messages which have moved
+    /// out of them.
     #[serde(default)]
     pub(crate) vanished: Vec<String>,
     /// The size of the objects that it has added to the bucket.
@@ -78,14 +81,16 @@ pub struct SavedPartition {
     pub(crate) reviews: u32,
 }
 
-/// The failure of a partition whose topic was being restored. Such a partial copy must not be mistaken for the whole topic.
+/// The failure of a partition whose topic was being restored. Such a partial copy must not be
+/// mistaken for the whole topic.
 pub(crate) const RESTORE_UNFINISHED: &str = "its restore is not finished";
 
 /// A topic id and a partition index.
 pub(crate) type PartitionKey = (Uuid, i32);
 
 impl SavedPartition {
-    /// Describes the records that the backup could not copy from this partition. `None` if the copy is complete.
+    /// Describes the records that the backup could not copy from this partition. `None` if the copy
+    /// is complete.
     #[must_use]
     pub fn describe_missing_records(&self) -> Option<String> {
         let SavedPartition {
@@ -110,7 +115,8 @@ impl SavedPartition {
             .then(|| format!("{topic}-{partition} lacks {}", missing_parts.join(", and ")))
     }
 
-    /// Whether the copy ends before the end offset that the partition had at the time of the backup.
+    /// Whether the copy ends before the end offset that the partition had at the time of the
+    /// backup.
     pub(crate) fn ends_early(&self) -> bool {
         self.failure.is_some()
             || self
@@ -155,7 +161,8 @@ pub(crate) fn index_object_name(id: &str) -> String {
 }
 
 impl Backup {
-    /// Returns a message for each partition that lacks records, and for each topic that was deleted before it was copied. Empty if the backup is complete.
+    /// Returns a message for each partition that lacks records, and for each topic that was deleted
+    /// before it was copied. Empty if the backup is complete.
     #[must_use]
     pub fn describe_missing_data(&self) -> Vec<String> {
         let vanished = self
@@ -187,7 +194,8 @@ impl Backup {
             .map(|partition| &*partition.topic)
     }
 
-    /// Whether this counts as a backup of the whole cluster: it names no topics, and does not exclude all of them.
+    /// Whether this counts as a backup of the whole cluster: it names no topics, and does not
+    /// exclude all of them.
     #[must_use]
     pub fn covers_whole_cluster(&self) -> bool {
         let TopicSelection { topics, excluded } = &self.selection;
@@ -233,7 +241,8 @@ impl Backup {
         })
     }
 
-    /// Writes the index object to the bucket, and sets `id` from the time and the object's checksum.
+    /// Writes the index object to the bucket, and sets `id` from the time and the object's
+    /// checksum.
     pub(crate) async fn store(&mut self, bucket: &Bucket, now_ms: i64) -> Result<(), BackupError> {
         let (content, crc) =
             seal::append_trailer(serde_json::to_vec(self).map_err(malformed)?, INDEX_MAGIC);
@@ -270,7 +279,8 @@ impl Backup {
         match (&self.encryption, password) {
             (Some(encryption), Some(password)) => encryption.decrypt(password, &mut bytes)?,
             (Some(_), None) => return Err(BackupError::NoPassword),
-            // The caller expects an encrypted backup. Anybody who can write to the bucket could have forged this one, with their own users.
+            // The caller expects an encrypted backup. Anybody who can write to the bucket could
+            // have forged this one, with their own users.
             (None, Some(_)) => return Err(BackupError::NotEncrypted),
             (None, None) => {}
         }
@@ -279,7 +289,8 @@ impl Backup {
         })
     }
 
-    /// Puts the metadata records into the backup, encrypted if there is a password. Fails if they have secrets and there is none.
+    /// Puts the metadata records into the backup, encrypted if there is a password. Fails if they
+    /// have secrets and there is none.
     pub(crate) fn set_metadata(
         &mut self,
         env: &Env,

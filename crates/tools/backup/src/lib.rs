@@ -1,7 +1,9 @@
-//! Copies a running cluster to a bucket, and restores all of it or single topics (docs/design/backups.md).
+//! Copies a running cluster to a bucket, and restores all of it or single topics
+//! (docs/design/backups.md).
 //!
-//! The records are in the objects of tiered storage, in folders of their own. A [`Backup`] names the manifest of each
-//! partition, and has the metadata. It is stored last, so an interrupted run leaves no backup, but the next one uses its objects.
+//! The records are in the objects of tiered storage, in folders of their own. A [`Backup`] names
+//! the manifest of each partition, and has the metadata. It is stored last, so an interrupted run
+//! leaves no backup, but the next one uses its objects.
 
 mod access;
 mod copy;

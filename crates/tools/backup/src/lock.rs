@@ -1,8 +1,9 @@
-//! Mutual exclusion between `prune` and backups or restores, without conditional writes. Each stores its own lock, and then looks for a conflicting
-//! one.
+//! Mutual exclusion between `prune` and backups or restores, without conditional writes. Each
+//! stores its own lock, and then looks for a conflicting one.
 //!
-//! A lock is an empty object whose name has a time. Its owner keeps storing newer ones, and stops its work well before others would
-//! consider the last one expired. That margin covers clock skew and requests that land late.
+//! A lock is an empty object whose name has a time. Its owner keeps storing newer ones, and stops
+//! its work well before others would consider the last one expired. That margin covers clock skew
+//! and requests that land late.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -46,7 +47,8 @@ impl LockPurpose {
     }
 }
 
-/// Runs `restore` under a bucket lock, so that `prune` deletes no backup meanwhile. With read-only credentials, it runs without a lock.
+/// Runs `restore` under a bucket lock, so that `prune` deletes no backup meanwhile. With read-only
+/// credentials, it runs without a lock.
 pub async fn with_restore_lock<T>(
     env: &Env,
     bucket: &Bucket,
@@ -132,7 +134,9 @@ pub(crate) struct BucketLock<'a> {
 }
 
 impl<'a> BucketLock<'a> {
-    /// Acquires a lock in the bucket without conditional writes: stores a lock object, and then lists the others. A `prune` conflicts with every other command; backups and restores can run together.
+    /// Acquires a lock in the bucket without conditional writes: stores a lock object, and then
+    /// lists the others. A `prune` conflicts with every other command; backups and restores can run
+    /// together.
     ///
     /// After a conflict, retries until the bucket's retry timeout has passed.
     pub(crate) async fn acquire(
@@ -189,7 +193,8 @@ impl<'a> BucketLock<'a> {
         }
     }
 
-    /// Runs `work`, and renews the lock meanwhile. Cancels the work and returns `None` if renewals have failed for too long.
+    /// Runs `work`, and renews the lock meanwhile. Cancels the work and returns `None` if renewals
+    /// have failed for too long.
     pub(crate) async fn run_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut renewing = pin!(self.renew_forever());
@@ -212,7 +217,8 @@ impl<'a> BucketLock<'a> {
             env::clock::sleep(RENEW_INTERVAL).await;
             if let Ok(time_ms) = self.put_lock_object(&self.bucket).await {
                 self.renewed_ms.store(time_ms, Ordering::Relaxed);
-                // Only expired objects are deleted. If the previous one were deleted too, another process that lists the locks at this moment could miss both it and the new one.
+                // Only expired objects are deleted. If the previous one were deleted too, another
+                // process that lists the locks at this moment could miss both it and the new one.
                 let is_expired = |name: &mut String| {
                     LockObject::parse(name.clone()).is_none_or(|object| !object.is_active(time_ms))
                 };
@@ -239,13 +245,15 @@ impl<'a> BucketLock<'a> {
         )
     }
 
-    /// Deletes this process's lock objects. If that fails, as with credentials that may not delete, the lock expires by itself.
+    /// Deletes this process's lock objects. If that fails, as with credentials that may not delete,
+    /// the lock expires by itself.
     pub(crate) async fn release(&self) {
         let names = self.object_names.lock().clone();
         _ = self.bucket.delete(&names).await;
     }
 
-    /// Releases the lock, and leaves a `Resume` marker so that `prune` does not delete the objects that no backup lists yet.
+    /// Releases the lock, and leaves a `Resume` marker so that `prune` does not delete the objects
+    /// that no backup lists yet.
     pub(crate) async fn release_unfinished(&self) {
         let name = self.new_object_name(LockPurpose::Resume, self.env.clock.wall_ms());
         if self.bucket.put(&name, Bytes::new()).await.is_ok() {

@@ -1,7 +1,8 @@
 //! Deletes old backups, and then the objects that no other backup needs.
 //!
-//! In that order, an interruption leaves only unused objects, which the next run finds. It lists only the prefixes that backups name,
-//! because a cluster's tiered topics may be in the same bucket.
+//! In that order, an interruption leaves only unused objects, which the next run finds. It lists
+//! only the prefixes that backups name, because a cluster's tiered topics may be in the same
+//! bucket.
 
 mod keep;
 
@@ -42,11 +43,13 @@ enum PruneMode {
 #[derive(Default)]
 struct ReferencedObjects {
     names: HashSet<String>,
-    /// The prefixes whose manifest cannot be read, so that any object there may be needed. Each has the reason.
+    /// The prefixes whose manifest cannot be read, so that any object there may be needed. Each has
+    /// the reason.
     unreadable_prefixes: BTreeMap<String, String>,
 }
 
-/// Deletes the backups that `retention` does not retain, and the objects that no remaining backup needs. Waits for running backups first. With `is_dry_run`, it only reports what it would delete.
+/// Deletes the backups that `retention` does not retain, and the objects that no remaining backup
+/// needs. Waits for running backups first. With `is_dry_run`, it only reports what it would delete.
 #[env::boxed]
 pub async fn prune(
     env: &Env,
@@ -70,7 +73,8 @@ pub async fn prune(
     })?
 }
 
-/// Deletes the backups that `retention` does not retain, then the objects that no retained backup refers to, then expired locks. Except in a dry run, the caller holds the bucket lock.
+/// Deletes the backups that `retention` does not retain, then the objects that no retained backup
+/// refers to, then expired locks. Except in a dry run, the caller holds the bucket lock.
 async fn prune_backups(
     env: &Env,
     bucket: &Bucket,
@@ -98,8 +102,8 @@ async fn prune_backups(
         .iter()
         .partition(|backup| retained_ids.contains(&backup.id));
 
-    // The objects of an interrupted run are retained until a later backup is complete. A backup of only some topics counts for that
-    // only if there is no complete one of the whole cluster.
+    // The objects of an interrupted run are retained until a later backup is complete. A backup of
+    // only some topics counts for that only if there is no complete one of the whole cluster.
     let complete_backups = retained_backups
         .iter()
         .filter(|backup| backup.describe_missing_data().is_empty());
@@ -131,7 +135,8 @@ async fn prune_backups(
     let may_be_unlocked = backups
         .last()
         .is_some_and(|backup| backup.moment_ms.is_none());
-    // Objects that no backup lists may belong to an unfinished run, so only those of the expired backups are deleted.
+    // Objects that no backup lists may belong to an unfinished run, so only those of the expired
+    // backups are deleted.
     if may_be_unlocked || !unfinished_runs.is_empty() {
         let expired_objects = ReferencedObjects::collect(bucket, &expired_backups).await?;
         unused_objects.retain(|name| expired_objects.names.contains(name));
@@ -163,7 +168,8 @@ async fn prune_backups(
 }
 
 impl ReferencedObjects {
-    /// Reads the manifests of `backups`, and collects the names of all objects that they list. A lost manifest is no error: its prefix goes into `unreadable_prefixes`.
+    /// Reads the manifests of `backups`, and collects the names of all objects that they list. A
+    /// lost manifest is no error: its prefix goes into `unreadable_prefixes`.
     async fn collect(
         bucket: &Bucket,
         backups: &[&Backup],
@@ -200,7 +206,9 @@ impl ReferencedObjects {
     }
 }
 
-/// Returns the names of all bucket objects that one partition of a backup needs. These are the record objects, the manifest that lists them, and the pages (further objects) into which a long manifest is split.
+/// Returns the names of all bucket objects that one partition of a backup needs. These are the
+/// record objects, the manifest that lists them, and the pages (further objects) into which a long
+/// manifest is split.
 async fn list_manifest_objects(
     bucket: &Bucket,
     partition: &SavedPartition,

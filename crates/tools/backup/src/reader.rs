@@ -27,7 +27,8 @@ pub enum OnLostObject {
     /// Its partition fails.
     #[default]
     Fail,
-    /// Its offsets stay empty. Transactions that are open there are aborted, because their outcome may be lost.
+    /// Its offsets stay empty. Transactions that are open there are aborted, because their outcome
+    /// may be lost.
     Skip,
 }
 
@@ -40,16 +41,19 @@ pub(crate) struct PartitionReader<'a> {
     on_loss: OnLostObject,
     pending_objects: VecDeque<ManifestEntry>,
     downloads: VecDeque<(ManifestEntry, JoinHandle<Result<RemoteObject, BucketError>>)>,
-    /// The producers with an open transaction, and the last batch. They are known only with [`OnLostObject::Skip`].
+    /// The producers with an open transaction, and the last batch. They are known only with
+    /// [`OnLostObject::Skip`].
     open_transactions: BTreeMap<ProducerId, ProducerEpoch>,
     last_header: Option<BatchHeader>,
     /// A message for each range of offsets that was skipped.
     pub(crate) loss_messages: Vec<String>,
 }
 
-/// Lists the bucket objects with the records of a backed-up partition, and checks that they reach its end offset without a gap.
+/// Lists the bucket objects with the records of a backed-up partition, and checks that they reach
+/// its end offset without a gap.
 ///
-/// The list comes from the partition's manifest. If that is missing or corrupt, the list is rebuilt from the object names in the bucket.
+/// The list comes from the partition's manifest. If that is missing or corrupt, the list is rebuilt
+/// from the object names in the bucket.
 #[env::boxed]
 pub(crate) async fn list_objects(
     bucket: &Bucket,
@@ -66,7 +70,8 @@ pub(crate) async fn list_objects(
     };
     let entries = match listing.await {
         Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
-            // The last argument is the upload time for the rebuilt entries, which a restore does not use.
+            // The last argument is the upload time for the rebuilt entries, which a restore does
+            // not use.
             object_prefix
                 .rebuild_exact(partition.start..partition.end, partition.bytes, 0)
                 .await?
@@ -95,7 +100,9 @@ pub(crate) async fn list_objects(
 }
 
 impl<'a> PartitionReader<'a> {
-    /// Prepares to read the range `offsets` of a backed-up partition. `on_loss` says whether a missing or corrupt object is an error, or is skipped. The bytes of objects that need no download are added to `progress` at once.
+    /// Prepares to read the range `offsets` of a backed-up partition. `on_loss` says whether a
+    /// missing or corrupt object is an error, or is skipped. The bytes of objects that need no
+    /// download are added to `progress` at once.
     pub(crate) async fn open(
         bucket: &Bucket,
         saved_partition: &'a SavedPartition,
@@ -126,7 +133,8 @@ impl<'a> PartitionReader<'a> {
             Err(error) => return reader.skip_lost_range(offsets, error).map(|_| reader),
         };
         for entry in entries {
-            // To skip a lost object, the reader has to know which transactions are open there, and only the earlier objects tell that.
+            // To skip a lost object, the reader has to know which transactions are open there, and
+            // only the earlier objects tell that.
             let is_needed = (entry.end > offsets.start || on_loss == OnLostObject::Skip)
                 && entry.first < offsets.end;
             if is_needed {
@@ -138,7 +146,8 @@ impl<'a> PartitionReader<'a> {
         Ok(reader)
     }
 
-    /// Returns the record batches of the next object, and downloads some objects ahead. `None` at the end of the range.
+    /// Returns the record batches of the next object, and downloads some objects ahead. `None` at
+    /// the end of the range.
     #[env::boxed]
     pub(crate) async fn next_batches(&mut self) -> Result<Option<Bytes>, BackupError> {
         loop {
@@ -190,9 +199,12 @@ impl<'a> PartitionReader<'a> {
         }
     }
 
-    /// Skips `offsets`, whose bucket object is missing or corrupt, and records a message about the loss. Returns `error` if skipping is not allowed, or if the error has another cause.
+    /// Skips `offsets`, whose bucket object is missing or corrupt, and records a message about the
+    /// loss. Returns `error` if skipping is not allowed, or if the error has another cause.
     ///
-    /// The lost range may have ended the open transactions, so this returns an abort marker for each, to put into the gap. If the gap is too small for the markers, the partition ends there.
+    /// The lost range may have ended the open transactions, so this returns an abort marker for
+    /// each, to put into the gap. If the gap is too small for the markers, the partition ends
+    /// there.
     fn skip_lost_range(
         &mut self,
         offsets: Range<i64>,

@@ -11,7 +11,8 @@ use crate::index::SavedPartition;
 use crate::progress::Progress;
 use crate::reader::{OnLostObject, PartitionReader};
 
-/// Downloads a backed-up partition, and checks each object, each batch's CRC, and that offsets and leader epochs never go back.
+/// Downloads a backed-up partition, and checks each object, each batch's CRC, and that offsets and
+/// leader epochs never go back.
 #[env::boxed]
 pub async fn verify_partition(
     bucket: &Bucket,
@@ -62,7 +63,8 @@ pub async fn verify_partition(
         .map_err(|error| error.in_partition(&saved_partition.topic, saved_partition.partition))
 }
 
-/// Restores a backed-up partition into a log that is empty or partly restored, and syncs the log. Returns a message for each offset range that was skipped because its object is lost.
+/// Restores a backed-up partition into a log that is empty or partly restored, and syncs the log.
+/// Returns a message for each offset range that was skipped because its object is lost.
 #[env::boxed]
 pub async fn restore_log(
     bucket: &Bucket,

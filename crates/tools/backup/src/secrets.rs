@@ -1,6 +1,7 @@
 //! Encrypts the metadata with a password: AES-256-GCM, with a key from PBKDF2-HMAC-SHA256.
 //!
-//! Each backup has a random salt and so a key of its own. That key is used once, so the nonce is zero.
+//! Each backup has a random salt and so a key of its own. That key is used once, so the nonce is
+//! zero.
 
 use std::num::NonZeroU32;
 
@@ -26,12 +27,15 @@ pub(crate) struct Encryption {
     rounds: u32,
 }
 
-/// Whether a metadata record has credentials, permissions or a sensitive setting, so that a backup has to encrypt it.
+/// Whether a metadata record has credentials, permissions or a sensitive setting, so that a backup
+/// has to encrypt it.
 pub(crate) fn is_secret(record: &MetadataRecord) -> bool {
     match record {
-        // `Policy` has users and ACLs. `Catalog` has the push notification apps and their templates.
+        // `Policy` has users and ACLs. `Catalog` has the push notification apps and their
+        // templates.
         MetadataRecord::Policy(_) | MetadataRecord::Catalog(_) => true,
-        // A listener's own settings have a prefix, so the table of settings cannot tell whether they are sensitive.
+        // A listener's own settings have a prefix, so the table of settings cannot tell whether
+        // they are sensitive.
         MetadataRecord::SetConfig { key, .. } => {
             key.starts_with("listener.")
                 || lookup(Scope::Broker, key).is_some_and(|setting| setting.is_sensitive())
@@ -52,7 +56,8 @@ pub(crate) fn require_password_for_secrets(
 }
 
 impl Encryption {
-    /// Encrypts `bytes` in place with a key from `password` and a new salt. Returns the parameters that decryption needs.
+    /// Encrypts `bytes` in place with a key from `password` and a new salt. Returns the parameters
+    /// that decryption needs.
     pub(crate) fn encrypt(
         env: &Env,
         password: &str,
@@ -80,7 +85,8 @@ impl Encryption {
         Ok(())
     }
 
-    /// Derives the AES-256-GCM key from `password` with PBKDF2. Fails if the stored number of rounds is out of range.
+    /// Derives the AES-256-GCM key from `password` with PBKDF2. Fails if the stored number of
+    /// rounds is out of range.
     fn derive_key(&self, password: &str) -> Result<LessSafeKey, BackupError> {
         let rounds =
             NonZeroU32::new(self.rounds).filter(|rounds| rounds.get() <= PBKDF2_ROUNDS_MAX);

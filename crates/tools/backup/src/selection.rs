@@ -15,7 +15,8 @@ pub struct TopicSelection {
 }
 
 impl TopicSelection {
-    /// Whether a topic is selected. Internal topics always are, because they have the committed offsets of all consumers.
+    /// Whether a topic is selected. Internal topics always are, because they have the committed
+    /// offsets of all consumers.
     #[must_use]
     pub fn includes(&self, topic: &str) -> bool {
         let is_named = self.topics.is_empty() || matches_any_glob(&self.topics, topic);
@@ -27,7 +28,8 @@ impl TopicSelection {
         &self,
         names: impl Iterator<Item = &'a str>,
     ) -> Result<(), BackupError> {
-        // Internal topics are always included, so matching one of them does not show that a pattern is right.
+        // Internal topics are always included, so matching one of them does not show that a pattern
+        // is right.
         let names = Vec::from_iter(names.filter(|name| !broker::is_internal(name)));
         let is_used = |pattern: &String| names.iter().any(|name| matches_glob(pattern, name));
         match self.topics.iter().find(|pattern| !is_used(pattern)) {
@@ -37,8 +39,8 @@ impl TopicSelection {
     }
 }
 
-/// Whether one of the glob patterns matches `name`. They are never regular expressions, unlike in a mirror: `log.*` must not match
-/// `logins`, which a backup would then exclude silently.
+/// Whether one of the glob patterns matches `name`. They are never regular expressions, unlike in a
+/// mirror: `log.*` must not match `logins`, which a backup would then exclude silently.
 pub(crate) fn matches_any_glob(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches_glob(pattern, name))
 }

@@ -1,7 +1,8 @@
 //! Takes a consistent snapshot of the end offsets of all partitions.
 //!
-//! Every node holds its acknowledgements before any resumes. So the ends are a state that a power cut could leave. If they include
-//! a record, they include all that was acknowledged or consumed before that record was written.
+//! Every node holds its acknowledgements before any resumes. So the ends are a state that a power
+//! cut could leave. If they include a record, they include all that was acknowledged or consumed
+//! before that record was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,7 +20,8 @@ use crate::error::BackupError;
 use crate::index::PartitionKey;
 use crate::source::{ClusterClient, Trimming, is_transient};
 
-/// How long a node may take to respond to `Resume` with its list of partitions. Producers are no longer paused during this wait.
+/// How long a node may take to respond to `Resume` with its list of partitions. Producers are no
+/// longer paused during this wait.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The offsets of all partitions at one point in time.
@@ -34,13 +36,16 @@ pub(crate) struct OffsetSnapshot {
 }
 
 impl OffsetSnapshot {
-    /// Takes a consistent snapshot of the offsets of all partitions, by pausing the acknowledgements of all nodes at once. The pause lasts about one round trip to the nodes, and at most `max_pause`.
+    /// Takes a consistent snapshot of the offsets of all partitions, by pausing the
+    /// acknowledgements of all nodes at once. The pause lasts about one round trip to the nodes,
+    /// and at most `max_pause`.
     pub(crate) async fn take(
         client: &ClusterClient<'_>,
         max_pause: Duration,
     ) -> Result<OffsetSnapshot, BackupError> {
         let image_before = client.fetch_image().await?;
-        // Only the nodes that respond now are paused, so that they do not wait for a node that hangs, or for a new connection.
+        // Only the nodes that respond now are paused, so that they do not wait for a node that
+        // hangs, or for a new connection.
         let nodes = client.set_trimming(Trimming::Suspended).await;
         let time_ms = client.now_ms();
         let reports = pause_and_collect_offsets(client, nodes, max_pause).await?;
@@ -57,9 +62,12 @@ impl OffsetSnapshot {
         Ok(snapshot)
     }
 
-    /// Adds the partitions that were created since `image_before` to the snapshot, as empty. `reports` has the offsets that each node reported while it was paused.
+    /// Adds the partitions that were created since `image_before` to the snapshot, as empty.
+    /// `reports` has the offsets that each node reported while it was paused.
     ///
-    /// This applies only to a partition whose first leader has reported. If that report omits the partition, the leader did not know it yet, so it had no records. Reported offsets overwrite these entries later.
+    /// This applies only to a partition whose first leader has reported. If that report omits the
+    /// partition, the leader did not know it yet, so it had no records. Reported offsets overwrite
+    /// these entries later.
     fn record_new_partitions(&mut self, image_before: &Image, reports: &OffsetReports) {
         for topic in self.image.topics() {
             let count_before = image_before
@@ -77,9 +85,11 @@ impl OffsetSnapshot {
         }
     }
 
-    /// Adds the offsets that the leaders reported during the pause to the snapshot. Leaves out a partition whose leader epoch has changed since, or whose end offset is unknown.
+    /// Adds the offsets that the leaders reported during the pause to the snapshot. Leaves out a
+    /// partition whose leader epoch has changed since, or whose end offset is unknown.
     ///
-    /// A durable topic that had records and is now deleted goes into `deleted_topics`. `image_before` is the metadata from before the pause.
+    /// A durable topic that had records and is now deleted goes into `deleted_topics`.
+    /// `image_before` is the metadata from before the pause.
     fn record_reported_offsets(&mut self, image_before: &Image, reports: &OffsetReports) {
         let mut uncertain_keys = Vec::new();
         for &PausedPartition {
@@ -100,7 +110,8 @@ impl OffsetSnapshot {
                     self.offsets.insert(key, start..end);
                 }
                 (Some(_), _) => uncertain_keys.push(key),
-                // The topic was deleted, but it was empty or transient, so the backup loses nothing.
+                // The topic was deleted, but it was empty or transient, so the backup loses
+                // nothing.
                 (None, _)
                     if end == Some(start) || !is_durable(image_before, leader_partition.topic) => {}
                 (None, _) => {
@@ -112,7 +123,8 @@ impl OffsetSnapshot {
                 }
             }
         }
-        // Another report, or the default for new partitions, may have given these partitions an entry.
+        // Another report, or the default for new partitions, may have given these partitions an
+        // entry.
         for key in uncertain_keys {
             self.offsets.remove(&key);
         }
@@ -130,7 +142,8 @@ pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
 
 type OffsetReports = BTreeMap<NodeId, Vec<PausedPartition>>;
 
-/// Pauses the produce acknowledgements on all `nodes`, and then resumes them. Returns the partition offsets of the nodes that confirmed both steps, and so were all paused at the same time.
+/// Pauses the produce acknowledgements on all `nodes`, and then resumes them. Returns the partition
+/// offsets of the nodes that confirmed both steps, and so were all paused at the same time.
 async fn pause_and_collect_offsets(
     client: &ClusterClient<'_>,
     nodes: Vec<NodeId>,
@@ -142,7 +155,8 @@ async fn pause_and_collect_offsets(
         time_max: max_pause,
     }
     .encode();
-    // A node resumes by itself after `max_pause`. Waiting only half of that leaves time to send `Resume`.
+    // A node resumes by itself after `max_pause`. Waiting only half of that leaves time to send
+    // `Resume`.
     let pause_calls = Vec::from_iter(nodes.iter().map(|node| {
         timeout(
             max_pause / 2,

@@ -1,4 +1,5 @@
-//! Sends the requests of a backup or a restore to the running cluster, and retries them during a failover.
+//! Sends the requests of a backup or a restore to the running cluster, and retries them during a
+//! failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +20,11 @@ use crate::index::SavedPartition;
 use crate::progress::Progress;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the suspension of trims is renewed: several times within the time for which a node honours one request.
+/// How often the suspension of trims is renewed: several times within the time for which a node
+/// honours one request.
 pub(crate) const TRIM_SUSPENSION_INTERVAL: Duration = Duration::from_secs(2);
-/// A shorter wait is not reported. Once a request has used up its retry time, later requests of its kind retry only this long.
+/// A shorter wait is not reported. Once a request has used up its retry time, later requests of its
+/// kind retry only this long.
 const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the nodes may delete or compact records.
@@ -77,7 +80,9 @@ impl<'a> ClusterClient<'a> {
         )
     }
 
-    /// Backs off before the next attempt. Returns `error` if it is permanent, or if the retry time is used up. In the second case it also shortens `retry_timeout`, so that later requests fail fast.
+    /// Backs off before the next attempt. Returns `error` if it is permanent, or if the retry time
+    /// is used up. In the second case it also shortens `retry_timeout`, so that later requests fail
+    /// fast.
     async fn wait_before_retry(
         &self,
         error: BackupError,
@@ -135,7 +140,8 @@ impl<'a> ClusterClient<'a> {
         }
     }
 
-    /// Sends a request to a partition's leader, and retries transient failures with fresh metadata. `None` if the topic was deleted.
+    /// Sends a request to a partition's leader, and retries transient failures with fresh metadata.
+    /// `None` if the topic was deleted.
     pub(crate) async fn call_leader<T: DeserializeOwned>(
         &self,
         topic: TopicId,
@@ -178,7 +184,8 @@ impl<'a> ClusterClient<'a> {
         send_request(&self.cluster.connect_to_node(node.0).await?, request).await
     }
 
-    /// Tells all unfenced nodes to suspend retention and compaction for some seconds, or to allow them again. Returns the nodes that have responded.
+    /// Tells all unfenced nodes to suspend retention and compaction for some seconds, or to allow
+    /// them again. Returns the nodes that have responded.
     ///
     /// Failures are ignored: if such a node deletes records meanwhile, the backup notices the gap.
     #[env::boxed]
@@ -202,7 +209,9 @@ impl<'a> ClusterClient<'a> {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Fetches batches at `fetch_offset` from the partition's leader. The request names the last batch in `copy`, so that the leader can report whether its log has diverged. `origin` says whether that batch was copied by an earlier backup.
+    /// Fetches batches at `fetch_offset` from the partition's leader. The request names the last
+    /// batch in `copy`, so that the leader can report whether its log has diverged. `origin` says
+    /// whether that batch was copied by an earlier backup.
     ///
     /// Returns `None` if the topic was deleted.
     #[env::boxed]
@@ -234,7 +243,8 @@ pub(crate) fn is_transient(error: &BackupError) -> bool {
     }
 }
 
-/// Sends an admin request, and decodes the response: postcard after a zero byte, and JSON otherwise.
+/// Sends an admin request, and decodes the response: postcard after a zero byte, and JSON
+/// otherwise.
 async fn send_request<T: DeserializeOwned>(
     connection: &Connection,
     request: Vec<u8>,

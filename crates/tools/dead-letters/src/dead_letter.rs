@@ -11,7 +11,8 @@ use crate::reader::{PartitionRange, RangeReader, list_log_ranges};
 /// The prefix of the headers that the broker adds to a dead letter.
 pub const ERROR_HEADER_PREFIX: &str = "__dlq.errors.";
 
-/// The dead letters of a topic that need no operator, because the AMQP queue on that topic consumes them.
+/// The dead letters of a topic that need no operator, because the AMQP queue on that topic consumes
+/// them.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct ConsumedDeadLetters {
     /// The partitions and offset ranges that the queue has finished with.
@@ -48,7 +49,8 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
-    /// Parses the `__dlq.errors.*` headers (KIP-1191) of a record in a dead-letter topic. `ledger` says whether an operator has already redriven or discarded it.
+    /// Parses the `__dlq.errors.*` headers (KIP-1191) of a record in a dead-letter topic. `ledger`
+    /// says whether an operator has already redriven or discarded it.
     ///
     /// Returns `None` if the headers do not name the record that failed.
     fn parse(record: ConsumedRecord, ledger: &Ledger) -> Option<DeadLetter> {
@@ -96,7 +98,8 @@ impl DeadLetter {
         )
     }
 
-    /// Whether the dead letter has the header that only the broker may write (its stamp), which proves where the record came from.
+    /// Whether the dead letter has the header that only the broker may write (its stamp), which
+    /// proves where the record came from.
     #[must_use]
     pub fn is_stamped(&self) -> bool {
         self.record
@@ -105,13 +108,15 @@ impl DeadLetter {
             .any(|header| header.name == DEAD_LETTER_SOURCES)
     }
 
-    /// Whether the dead letter has a copy of the failed record. Otherwise that record has to be read from its source partition.
+    /// Whether the dead letter has a copy of the failed record. Otherwise that record has to be
+    /// read from its source partition.
     #[must_use]
     pub fn has_copy(&self) -> bool {
         self.record.key.is_some() || self.record.value.is_some()
     }
 
-    /// The copy of the original record, without the headers that the broker has added. `None` if the dead letter has no copy.
+    /// The copy of the original record, without the headers that the broker has added. `None` if
+    /// the dead letter has no copy.
     fn copy_of_original(&self) -> Option<ConsumedRecord> {
         let mut copy = self.has_copy().then(|| self.record.clone())?;
         copy.headers
@@ -124,14 +129,17 @@ impl DeadLetter {
 pub struct DeadLetterReader {
     reader: RangeReader,
     pub(crate) ledger: Ledger,
-    /// Whether dead letters with the reason "expired" count as settled. See [`ConsumedDeadLetters::includes_expired`].
+    /// Whether dead letters with the reason "expired" count as settled. See
+    /// [`ConsumedDeadLetters::includes_expired`].
     pub treats_expired_as_settled: bool,
 }
 
 impl DeadLetterReader {
-    /// Opens a dead-letter topic, or only its `partition`, and loads the ledger that says which of its dead letters were already redriven or discarded.
+    /// Opens a dead-letter topic, or only its `partition`, and loads the ledger that says which of
+    /// its dead letters were already redriven or discarded.
     ///
-    /// `select_range` gets the offset range of each partition's log, and returns the part to read, or `None` to skip the partition.
+    /// `select_range` gets the offset range of each partition's log, and returns the part to read,
+    /// or `None` to skip the partition.
     pub async fn open(
         cluster: &Cluster,
         topic: &str,
@@ -176,7 +184,8 @@ impl DeadLetterReader {
         }
     }
 
-    /// Reads the next record of the dead-letter topic, and determines whether it is settled, which means that it needs no redrive or discard.
+    /// Reads the next record of the dead-letter topic, and determines whether it is settled, which
+    /// means that it needs no redrive or discard.
     ///
     /// Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     pub async fn read_next(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
@@ -221,7 +230,8 @@ impl OriginalFinder {
         }
     }
 
-    /// The original record of a dead letter: its copy, or else the record in the source partition. `None` if that is deleted.
+    /// The original record of a dead letter: its copy, or else the record in the source partition.
+    /// `None` if that is deleted.
     #[env::boxed]
     pub async fn find(
         &mut self,
@@ -233,7 +243,9 @@ impl OriginalFinder {
         self.read_from_source(dead_letter).await
     }
 
-    /// Whether the topic of the failed record was deleted and created again since the dead letter was written. False if the dead letter has no topic id to compare, or the topic does not exist.
+    /// Whether the topic of the failed record was deleted and created again since the dead letter
+    /// was written. False if the dead letter has no topic id to compare, or the topic does not
+    /// exist.
     async fn is_source_recreated(&self, dead_letter: &DeadLetter) -> Result<bool, Error> {
         let Some(original_topic_id) = &dead_letter.source_topic_id else {
             return Ok(false);
@@ -246,7 +258,8 @@ impl OriginalFinder {
         }
     }
 
-    /// Reads the failed record from the partition and offset that a dead letter names. Returns `None` if that record no longer exists.
+    /// Reads the failed record from the partition and offset that a dead letter names. Returns
+    /// `None` if that record no longer exists.
     async fn read_from_source(
         &mut self,
         dead_letter: &DeadLetter,

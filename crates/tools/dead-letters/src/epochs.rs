@@ -1,4 +1,5 @@
-//! The leader epochs of a dead-letter topic: the one that each partition is in, and where earlier ones ended.
+//! The leader epochs of a dead-letter topic: the one that each partition is in, and where earlier
+//! ones ended.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,8 @@ use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
 
 use crate::reader::PartitionRange;
 
-/// The leader epochs of a dead-letter topic's partitions, with a cache of where earlier epochs ended.
+/// The leader epochs of a dead-letter topic's partitions, with a cache of where earlier epochs
+/// ended.
 pub(crate) struct LeaderEpochs {
     /// The current leader epoch of each partition.
     current_epochs: BTreeMap<i32, i32>,
@@ -15,7 +17,8 @@ pub(crate) struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
-    /// Asks the leader of each partition in `log_ranges` for its current epoch. No dead letter in those ranges can have a later one.
+    /// Asks the leader of each partition in `log_ranges` for its current epoch. No dead letter in
+    /// those ranges can have a later one.
     #[env::boxed]
     pub async fn fetch(
         cluster: &Cluster,
@@ -42,7 +45,8 @@ impl LeaderEpochs {
         self.current_epochs.get(&partition).copied()
     }
 
-    /// Returns the offset at which a leader epoch of a partition ended, from the cache or else from the leader. Returns `i64::MAX` if `epoch` is the current one, or unknown.
+    /// Returns the offset at which a leader epoch of a partition ended, from the cache or else from
+    /// the leader. Returns `i64::MAX` if `epoch` is the current one, or unknown.
     #[env::boxed]
     pub async fn end_offset_for_epoch(
         &mut self,

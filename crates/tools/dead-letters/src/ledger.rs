@@ -1,6 +1,10 @@
-//! Remembers which dead letters are settled (redriven or discarded), because a log cannot delete single records.
+//! Remembers which dead letters are settled (redriven or discarded), because a log cannot delete
+//! single records.
 //!
-//! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a range of offsets in a dead-letter topic. The value says what happened to them. A header has the leader epoch of their partition, because after an unclean recovery, other dead letters reuse the offsets after the end of that epoch.
+//! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and
+//! names a range of offsets in a dead-letter topic. The value says what happened to them. A header
+//! has the leader epoch of their partition, because after an unclean recovery, other dead letters
+//! reuse the offsets after the end of that epoch.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +24,8 @@ pub const LEDGER_TOPIC: &str = "walser-dlq-settled";
 
 const LEADER_EPOCH_HEADER: &str = "leader-epoch";
 
-/// A set of offsets in the partitions of one topic, as ranges that neither overlap nor touch. Maps a range's partition and first offset to its exclusive end.
+/// A set of offsets in the partitions of one topic, as ranges that neither overlap nor touch. Maps
+/// a range's partition and first offset to its exclusive end.
 #[derive(Default)]
 pub(crate) struct OffsetRanges(BTreeMap<(i32, i64), i64>);
 
@@ -77,18 +82,21 @@ pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
     ))
 }
 
-/// Which dead letters of one topic are settled (redriven or discarded), as read from the compacted ledger topic.
+/// Which dead letters of one topic are settled (redriven or discarded), as read from the compacted
+/// ledger topic.
 pub(crate) struct Ledger {
     /// How the ledger's keys for this dead-letter topic begin: with its id and a space.
     key_prefix: String,
     pub settled_offsets: OffsetRanges,
     leader_epochs: LeaderEpochs,
-    /// The keys of dead letters that retention has deleted, and whether each key is still in the ledger.
+    /// The keys of dead letters that retention has deleted, and whether each key is still in the
+    /// ledger.
     obsolete_keys: BTreeMap<Bytes, bool>,
 }
 
 impl Ledger {
-    /// Loads which dead letters of `topic` are settled (redriven or discarded), by reading the whole ledger topic. Each of its records names one range of settled offsets.
+    /// Loads which dead letters of `topic` are settled (redriven or discarded), by reading the
+    /// whole ledger topic. Each of its records names one range of settled offsets.
     ///
     /// `log_ranges` has the log start and end offset of `topic`'s partitions.
     #[env::boxed]
@@ -140,7 +148,8 @@ impl Ledger {
                         .parse()
                         .ok()
                 });
-                // After a log truncation, other dead letters reuse the offsets past the epoch's end.
+                // After a log truncation, other dead letters reuse the offsets past the epoch's
+                // end.
                 let epoch_end = ledger
                     .leader_epochs
                     .end_offset_for_epoch(cluster, &topic.name, partition, epoch)
@@ -154,7 +163,8 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Returns the partition, first offset and end offset that a key names. `None` if the key is malformed, or for another topic.
+    /// Returns the partition, first offset and end offset that a key names. `None` if the key is
+    /// malformed, or for another topic.
     fn parse_key(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
         parse_range(
             std::str::from_utf8(key)
@@ -163,10 +173,12 @@ impl Ledger {
         )
     }
 
-    /// Creates the ledger topic, which records the dead letters that were redriven or discarded, unless it exists.
+    /// Creates the ledger topic, which records the dead letters that were redriven or discarded,
+    /// unless it exists.
     #[env::boxed]
     pub async fn create_topic(cluster: &Cluster) -> Result<(), Error> {
-        // The lookup comes first, so that only the first caller needs the permission to create the topic.
+        // The lookup comes first, so that only the first caller needs the permission to create the
+        // topic.
         if cluster.topic(LEDGER_TOPIC).await.is_ok() {
             return Ok(());
         }
@@ -185,7 +197,8 @@ impl Ledger {
         }
     }
 
-    /// Builds the records for the ledger topic that mark `offsets` as settled, one for each range. `outcome` is "redriven" or "discarded".
+    /// Builds the records for the ledger topic that mark `offsets` as settled, one for each range.
+    /// `outcome` is "redriven" or "discarded".
     ///
     /// Tombstones come first, for the keys of dead letters that retention has deleted.
     pub fn build_records(

@@ -10,7 +10,8 @@ use crate::error::Error;
 use crate::ledger::{LEDGER_TOPIC, OffsetRanges, parse_range};
 use crate::reader::RangeReader;
 
-/// An in-memory copy of the ledger topic, which lists the dead letters that were redriven or discarded.
+/// An in-memory copy of the ledger topic, which lists the dead letters that were redriven or
+/// discarded.
 #[derive(Default)]
 pub struct LedgerCache {
     /// By the id of the dead-letter topic.
@@ -25,7 +26,8 @@ impl LedgerCache {
         self.next_offset < end
     }
 
-    /// Reads the new records of the ledger topic, each of which names a range of dead letters that were redriven or discarded. `log_range` has that topic's log start and end offset.
+    /// Reads the new records of the ledger topic, each of which names a range of dead letters that
+    /// were redriven or discarded. `log_range` has that topic's log start and end offset.
     ///
     /// What was read stays in the cache if this fails or is cancelled.
     #[env::boxed]

@@ -1,6 +1,9 @@
-//! Reads, redrives and discards the records of dead-letter topics (KIP-1191), as a client of the cluster.
+//! Reads, redrives and discards the records of dead-letter topics (KIP-1191), as a client of the
+//! cluster.
 //!
-//! The command line and the gateway share this code and one ledger. Callers select the dead letters. The gateway connects with a node's permissions, and so checks those of its caller itself.
+//! The command line and the gateway share this code and one ledger. Callers select the dead
+//! letters. The gateway connects with a node's permissions, and so checks those of its caller
+//! itself.
 
 mod dead_letter;
 mod epochs;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use env::Env;
 
-/// After a stall, the rate limit lets through at once only as many dead letters as fit into this time.
+/// After a stall, the rate limit lets through at once only as many dead letters as fit into this
+/// time.
 const BURST_WINDOW: Duration = Duration::from_millis(20);
 
 /// A limit on the dead letters per second.

@@ -24,7 +24,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A partition and a range of its offsets.
 pub type PartitionRange = (TopicPartition, Range<Offset>);
 
-/// Requests the log start and end offset of each partition, including uncommitted records. Leaves out a partition for which the broker returns no offset.
+/// Requests the log start and end offset of each partition, including uncommitted records. Leaves
+/// out a partition for which the broker returns no offset.
 pub(crate) async fn list_log_ranges(
     cluster: &Cluster,
     topic_partitions: &[TopicPartition],
@@ -92,7 +93,8 @@ impl RangeReader {
         })
     }
 
-    /// The offset ranges of the records that were not returned yet, including those that are already buffered.
+    /// The offset ranges of the records that were not returned yet, including those that are
+    /// already buffered.
     pub fn unread_ranges(&self) -> Vec<PartitionRange> {
         let mut ranges = Vec::from(self.unfetched_ranges.clone());
         // Buffered records belong to the first range, whose start has already moved past them.
@@ -114,7 +116,8 @@ impl RangeReader {
         range_lengths.sum::<i64>().unsigned_abs() + self.buffered_records.len() as u64
     }
 
-    /// Returns the next record, or `None` after the last offset range. Fails if a partition makes no progress for [`STALL_TIMEOUT`].
+    /// Returns the next record, or `None` after the last offset range. Fails if a partition makes
+    /// no progress for [`STALL_TIMEOUT`].
     #[env::boxed]
     pub async fn next_record(&mut self) -> Result<Option<ConsumedRecord>, Error> {
         let mut deadline = Deadline::after(STALL_TIMEOUT);

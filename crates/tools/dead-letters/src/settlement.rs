@@ -1,7 +1,7 @@
 //! Settles dead letters: redrives or discards them, and records that in the ledger.
 //!
-//! Invariant: a dead letter enters the ledger only after its redriven record is acknowledged. So a failure can repeat a record, but
-//! never loses one.
+//! Invariant: a dead letter enters the ledger only after its redriven record is acknowledged. So a
+//! failure can repeat a record, but never loses one.
 
 use std::collections::HashSet;
 
@@ -20,15 +20,17 @@ use crate::dead_letter::{
 use crate::error::Error;
 use crate::ledger::{Ledger, OffsetRanges};
 
-/// How many sent records are remembered, so that a record with several dead letters is sent only once.
+/// How many sent records are remembered, so that a record with several dead letters is sent only
+/// once.
 pub const SENT_RECORDS_MAX: usize = 500_000;
 
-/// Whether a redrive to the source topic needs the broker's stamp on a dead letter. That is a header which clients cannot write.
+/// Whether a redrive to the source topic needs the broker's stamp on a dead letter. That is a
+/// header which clients cannot write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StampPolicy {
-    /// It does. A redrive has the operator's permissions, so a dead letter that a client has written
-    /// could put a record where that client may not.
+    /// It does. A redrive has the operator's permissions, so a dead letter that a client has
+    /// written could put a record where that client may not.
     Required,
     /// The cluster checks no permissions, so such a client gains nothing.
     Optional,
@@ -69,7 +71,8 @@ pub struct SettlementRun<'a> {
     stamp_policy: StampPolicy,
     /// The dead letters that the next commit enters in the ledger.
     pending: Vec<PendingDeadLetter>,
-    /// When the run stops waiting for its redriven records, so that the acknowledged ones still enter the ledger.
+    /// When the run stops waiting for its redriven records, so that the acknowledged ones still
+    /// enter the ledger.
     pub send_deadline: Option<Deadline>,
     /// What has become of the dead letters so far.
     pub counts: SettlementCounts,
@@ -104,7 +107,8 @@ impl SettlementCounts {
 }
 
 impl<'a> SettlementRun<'a> {
-    /// Begins a run that redrives or discards dead letters. Creates the ledger topic, which records them as settled, if it is missing.
+    /// Begins a run that redrives or discards dead letters. Creates the ledger topic, which records
+    /// them as settled, if it is missing.
     ///
     /// A dry run writes nothing, and only counts.
     pub async fn begin(
@@ -142,9 +146,11 @@ impl<'a> SettlementRun<'a> {
         self.counts.settled + self.pending.len() as u64
     }
 
-    /// Finds the original record to redrive for a dead letter. It goes to `target_topic`, or without one back to its source partition.
+    /// Finds the original record to redrive for a dead letter. It goes to `target_topic`, or
+    /// without one back to its source partition.
     ///
-    /// If the record or that partition is deleted, counts the dead letter as skipped, and returns `None`.
+    /// If the record or that partition is deleted, counts the dead letter as skipped, and returns
+    /// `None`.
     async fn find_record_to_redrive(
         &mut self,
         dead_letter: &DeadLetter,
@@ -162,16 +168,20 @@ impl<'a> SettlementRun<'a> {
         Ok(record)
     }
 
-    /// Redrives or discards one dead letter. The next [`SettlementRun::commit`] records it as settled.
+    /// Redrives or discards one dead letter. The next [`SettlementRun::commit`] records it as
+    /// settled.
     ///
-    /// A redrive produces the original record again, unless this run has already done so for another dead letter. `prepare` can change the record before it is sent.
+    /// A redrive produces the original record again, unless this run has already done so for
+    /// another dead letter. `prepare` can change the record before it is sent.
     #[env::boxed]
     pub async fn settle(
         &mut self,
         dead_letter: DeadLetter,
         prepare: &(dyn Fn(&mut NewRecord) + Sync),
     ) -> Result<(), Error> {
-        // Without a target topic, the dead letter's headers decide where its record goes. So a client could forge them, unless the broker's stamp (a header that only it may write) is required.
+        // Without a target topic, the dead letter's headers decide where its record goes. So a
+        // client could forge them, unless the broker's stamp (a header that only it may write) is
+        // required.
         if matches!(self.action, SettleAction::Redrive { target_topic: None })
             && self.stamp_policy == StampPolicy::Required
             && !dead_letter.is_stamped()
@@ -213,7 +223,8 @@ impl<'a> SettlementRun<'a> {
             if self.sent_records.len() >= SENT_RECORDS_MAX {
                 self.sent_records.clear();
             }
-            // The dead letters of RocketMQ's ordered consumers all have the offset -1, which identifies no record.
+            // The dead letters of RocketMQ's ordered consumers all have the offset -1, which
+            // identifies no record.
             if dead_letter.source_offset >= Offset::ZERO {
                 self.sent_records.insert(source_position);
             }
@@ -230,9 +241,11 @@ impl<'a> SettlementRun<'a> {
         Ok(())
     }
 
-    /// Waits until the redriven records are acknowledged, and then records the pending dead letters as settled in the ledger topic.
+    /// Waits until the redriven records are acknowledged, and then records the pending dead letters
+    /// as settled in the ledger topic.
     ///
-    /// A dead letter whose record has failed stays unsettled. The first such error is returned after the others are recorded.
+    /// A dead letter whose record has failed stays unsettled. The first such error is returned
+    /// after the others are recorded.
     #[env::boxed]
     pub async fn commit(&mut self, reader: &mut DeadLetterReader) -> Result<(), Error> {
         let mut settled_offsets = OffsetRanges::default();
@@ -251,7 +264,8 @@ impl<'a> SettlementRun<'a> {
                         continue;
                     }
                 }
-                // This dead letter may share its record with an earlier one whose delivery has failed.
+                // This dead letter may share its record with an earlier one whose delivery has
+                // failed.
                 None if first_error.is_some() => continue,
                 None => {}
             }
@@ -260,7 +274,8 @@ impl<'a> SettlementRun<'a> {
         }
 
         if !self.dry_run {
-            // A new producer, because unacknowledged records may have used up the buffer of the first.
+            // A new producer, because unacknowledged records may have used up the buffer of the
+            // first.
             let options = ProducerOptions {
                 create_topics: false,
                 ..ProducerOptions::default()
@@ -283,7 +298,8 @@ impl<'a> SettlementRun<'a> {
     }
 }
 
-/// Awaits an operation of the producer, until `deadline` if there is one. An operation that is already complete succeeds even after the deadline.
+/// Awaits an operation of the producer, until `deadline` if there is one. An operation that is
+/// already complete succeeds even after the deadline.
 async fn await_until<T>(
     deadline: Option<Deadline>,
     operation: impl Future<Output = Result<T, client::ClientError>>,
@@ -296,9 +312,11 @@ async fn await_until<T>(
     }
 }
 
-/// Makes a redriven record keep its message id. Unless a header has one, the id derives from a record's position, which a redrive changes. So this adds the original id as a header.
+/// Makes a redriven record keep its message id. Unless a header has one, the id derives from a
+/// record's position, which a redrive changes. So this adds the original id as a header.
 ///
-/// Only a record that was read from `source` at `offset` needs that. The copy in a dead letter has the header already.
+/// Only a record that was read from `source` at `offset` needs that. The copy in a dead letter has
+/// the header already.
 fn with_original_id(
     mut record: ConsumedRecord,
     source: &TopicPartition,

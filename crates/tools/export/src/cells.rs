@@ -4,7 +4,8 @@ use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use schemas::{Cell, ColumnType};
 
-/// Formats a cell as text. Dates and times are in ISO 8601, or plain numbers if they are beyond the year 9999.
+/// Formats a cell as text. Dates and times are in ISO 8601, or plain numbers if they are beyond the
+/// year 9999.
 pub(crate) fn format_cell(cell: &Cell, column_type: ColumnType) -> String {
     // `jiff::Timestamp` ends before the last day of 9999, so this uses a civil date and time.
     let since_epoch = |duration| {

@@ -1,4 +1,5 @@
-//! Rows in memory, already in the encoding of their file. A record's bytes are copied once, into a chunk.
+//! Rows in memory, already in the encoding of their file. A record's bytes are copied once, into a
+//! chunk.
 
 use std::sync::Arc;
 

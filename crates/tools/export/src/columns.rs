@@ -1,7 +1,8 @@
 //! The typed columns of a run: the union of all schemas that it has met.
 //!
-//! Columns are only added, and their types only widen. So a change starts one new file in each partition, and records
-//! that alternate between schemas share the next. Names differ in more than their case, because DuckDB ignores it.
+//! Columns are only added, and their types only widen. So a change starts one new file in each
+//! partition, and records that alternate between schemas share the next. Names differ in more than
+//! their case, because DuckDB ignores it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -52,9 +53,13 @@ pub(crate) struct SchemaUnion {
 }
 
 impl SchemaUnion {
-    /// Adds the `columns` of one schema to the export's merged column layout. A column with an existing name widens the type of that column. Each change starts a new generation (version) of the layout.
+    /// Adds the `columns` of one schema to the export's merged column layout. A column with an
+    /// existing name widens the type of that column. Each change starts a new generation (version)
+    /// of the layout.
     ///
-    /// Returns the layout index of each column, and the first generation that can hold them all. `None` if the layout would get too many columns. The names in `columns` must be distinct, ignoring case.
+    /// Returns the layout index of each column, and the first generation that can hold them all.
+    /// `None` if the layout would get too many columns. The names in `columns` must be distinct,
+    /// ignoring case.
     pub(crate) fn merge_columns(&mut self, columns: Vec<Column>) -> Option<ColumnMapping> {
         let new_columns = columns.iter().filter(|column| {
             !self
@@ -100,10 +105,12 @@ impl SchemaUnion {
     }
 }
 
-/// Renames the schema fields that would collide with the export's fixed columns or with each other, ignoring case. A reserved name gets the prefix `value_`, and a duplicate gets a number.
+/// Renames the schema fields that would collide with the export's fixed columns or with each other,
+/// ignoring case. A reserved name gets the prefix `value_`, and a duplicate gets a number.
 pub(crate) fn resolve_name_collisions(mut fields: Vec<Column>) -> Vec<Column> {
     let mut used_names: HashSet<String> = RESERVED_NAMES.map(str::to_owned).into();
-    // A field `value_timestamp` gets a prefix too, so that it never shares a column with a field `timestamp`.
+    // A field `value_timestamp` gets a prefix too, so that it never shares a column with a field
+    // `timestamp`.
     let is_reserved = |name: &str| {
         let name = name.to_lowercase();
         let mut stems = std::iter::successors(Some(&*name), |stem| stem.strip_prefix("value_"));
@@ -111,7 +118,9 @@ pub(crate) fn resolve_name_collisions(mut fields: Vec<Column>) -> Vec<Column> {
     };
     let mut colliding_fields: Vec<&mut Column> = fields.iter_mut().collect();
 
-    // Of names that differ only in case, the lower-case one sorts first and stays unchanged. Sorting also makes the result independent of the field order, which a new schema version can change.
+    // Of names that differ only in case, the lower-case one sorts first and stays unchanged.
+    // Sorting also makes the result independent of the field order, which a new schema version can
+    // change.
     colliding_fields.sort_by(|a, b| b.name.cmp(&a.name));
     // Each field with a free name claims it here. Only the others remain to be renamed.
     colliding_fields

@@ -4,15 +4,19 @@ use std::fmt::{self, Display};
 
 use uuid::Uuid;
 
-/// The offset at which the export of a partition continues, and the data that detects a truncation of its log.
+/// The offset at which the export of a partition continues, and the data that detects a truncation
+/// of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) next_offset: i64,
-    /// The leader epoch of the offset before `next_offset`, or a later one. It shows whether the log was truncated and has grown again.
+    /// The leader epoch of the offset before `next_offset`, or a later one. It shows whether the
+    /// log was truncated and has grown again.
     pub(crate) leader_epoch: Option<i32>,
-    /// The offset and the checksum of the last exported record. They reveal a truncation within one epoch.
+    /// The offset and the checksum of the last exported record. They reveal a truncation within one
+    /// epoch.
     pub(crate) last_record: Option<(i64, u32)>,
-    /// No record below `next_offset` had a later timestamp. Finding one there reveals a truncation, even if `last_record` is gone.
+    /// No record below `next_offset` had a later timestamp. Finding one there reveals a truncation,
+    /// even if `last_record` is gone.
     pub(crate) max_timestamp_ms: i64,
     /// Nil if the broker has no topic ids.
     pub(crate) topic_id: Uuid,
@@ -42,7 +46,8 @@ impl Cursor {
         }
     }
 
-    /// The fields that detect a truncation, as text: `EPOCH_NEWEST`, or `EPOCH_NEWEST_OFFSET_CHECKSUM`.
+    /// The fields that detect a truncation, as text: `EPOCH_NEWEST`, or
+    /// `EPOCH_NEWEST_OFFSET_CHECKSUM`.
     pub(crate) fn truncation_check(&self) -> String {
         let last = self
             .last_record
@@ -55,7 +60,9 @@ impl Cursor {
         )
     }
 
-    /// Parses a cursor from its three parts in a file name or a Parquet footer. `truncation_check` is `EPOCH_MAXTIMESTAMP`, optionally followed by `_OFFSET_CHECKSUM` of the last exported record.
+    /// Parses a cursor from its three parts in a file name or a Parquet footer. `truncation_check`
+    /// is `EPOCH_MAXTIMESTAMP`, optionally followed by `_OFFSET_CHECKSUM` of the last exported
+    /// record.
     pub(crate) fn parse(
         next_offset: &str,
         truncation_check: &str,

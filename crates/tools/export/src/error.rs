@@ -60,7 +60,8 @@ pub enum ExportError {
     Stuck { place: TopicPartition, next: i64 },
 }
 
-/// Tells the operator which files to move out of `dir` after a log truncation. `names` are the files with records that the log has lost. Four or more are summarized.
+/// Tells the operator which files to move out of `dir` after a log truncation. `names` are the
+/// files with records that the log has lost. Four or more are summarized.
 ///
 /// A name that starts with `_` is a bookmark: an empty file that only stores the export's position.
 fn truncation_advice(names: &[String], dir: &Path) -> String {
@@ -96,7 +97,8 @@ fn disk_advice(error: &io::Error) -> &'static str {
 impl ExportError {
     pub(crate) fn is_retriable(&self) -> bool {
         match self {
-            // The cluster has responded before. A node that is starting closes connections, and its DNS name may be gone for a while.
+            // The cluster has responded before. A node that is starting closes connections, and its
+            // DNS name may be gone for a while.
             ExportError::Client(ClientError::NotKafka { .. } | ClientError::Resolve { .. }) => true,
             ExportError::Client(error) => error.is_retriable(),
             ExportError::Registry(error) => error.is_retriable,

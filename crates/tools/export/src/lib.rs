@@ -1,9 +1,11 @@
 //! Writes the committed records of a topic to Parquet or NDJSON files.
 //!
-//! Records flow from `reader` through `sink` and `chunk` to the threads of `writers`. `output_dir` owns the files' names, and finds where the last run has stopped.
+//! Records flow from `reader` through `sink` and `chunk` to the threads of `writers`. `output_dir`
+//! owns the files' names, and finds where the last run has stopped.
 //!
-//! Invariant: the files of a partition hold each committed record below its cursor exactly once. A file appears whole,
-//! with its cursor, and only after the file before it is durable. There is no other state.
+//! Invariant: the files of a partition hold each committed record below its cursor exactly once. A
+//! file appears whole, with its cursor, and only after the file before it is durable. There is no
+//! other state.
 
 mod cells;
 mod chunk;
@@ -27,7 +29,8 @@ use client::Cluster;
 pub use error::{ExportError, RegistryError};
 pub use options::{Compression, Format, Options, Progress, SchemaSource};
 
-/// Exports a topic up to its end, or until `stop` resolves. Then completes the open files, after most errors too. Calls `report` with the progress as it goes.
+/// Exports a topic up to its end, or until `stop` resolves. Then completes the open files, after
+/// most errors too. Calls `report` with the progress as it goes.
 pub async fn run(
     cluster: &Cluster,
     options: &Options,

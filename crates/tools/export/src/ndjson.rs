@@ -1,4 +1,5 @@
-//! Rows as lines of JSON. Bytes that are not UTF-8 go into a field that ends in `_base64`, as in the HTTP API.
+//! Rows as lines of JSON. Bytes that are not UTF-8 go into a field that ends in `_base64`, as in
+//! the HTTP API.
 
 use base64::Engine;
 use base64::engine::{self, general_purpose};
@@ -16,7 +17,8 @@ static BASE64: std::sync::LazyLock<engine::Simd> =
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 static BASE64: engine::GeneralPurpose = general_purpose::STANDARD;
 
-/// NDJSON lines in memory. They are split into pages, because a single buffer would be copied each time it grows.
+/// NDJSON lines in memory. They are split into pages, because a single buffer would be copied each
+/// time it grows.
 #[derive(Default)]
 pub(crate) struct NdjsonBuffer {
     pub(crate) pages: Vec<Vec<u8>>,
@@ -24,15 +26,18 @@ pub(crate) struct NdjsonBuffer {
 }
 
 impl NdjsonBuffer {
-    /// Appends a row as one line of JSON. The lines are stored in pages (separate buffers), to avoid copying one large buffer as it grows.
+    /// Appends a row as one line of JSON. The lines are stored in pages (separate buffers), to
+    /// avoid copying one large buffer as it grows.
     pub(crate) fn push(&mut self, layout: &ColumnLayout, row: &Row<'_>) {
-        // A new page starts when less than a sixteenth of the last one is free, so that a line rarely makes a page reallocate.
+        // A new page starts when less than a sixteenth of the last one is free, so that a line
+        // rarely makes a page reallocate.
         if self
             .pages
             .last()
             .is_none_or(|page| page.len() >= PAGE_BYTES - PAGE_BYTES / 16)
         {
-            // The capacity grows with the buffered bytes, so that a partition with few rows takes little memory.
+            // The capacity grows with the buffered bytes, so that a partition with few rows takes
+            // little memory.
             self.pages
                 .push(Vec::with_capacity(PAGE_BYTES.min(2 * self.bytes)));
         }
@@ -44,7 +49,8 @@ impl NdjsonBuffer {
     }
 }
 
-/// Appends a record as one line of JSON: its fixed fields, its headers, and then the fields that were decoded with its schema.
+/// Appends a record as one line of JSON: its fixed fields, its headers, and then the fields that
+/// were decoded with its schema.
 fn write_line(out: &mut Vec<u8>, layout: &ColumnLayout, row: &Row<'_>) {
     write_field(out, b"{\"record_offset\":", &row.offset);
     write_field(out, b",\"timestamp\":", &row.timestamp);
@@ -83,7 +89,8 @@ fn write_field(out: &mut Vec<u8>, prefix: &[u8], value: &impl Serialize) {
     let _ = serde_json::to_writer(out, value);
 }
 
-/// Appends a field as a string if its bytes are UTF-8, and as `NAME_base64` otherwise. `name` lacks its closing quote.
+/// Appends a field as a string if its bytes are UTF-8, and as `NAME_base64` otherwise. `name` lacks
+/// its closing quote.
 fn write_bytes_field(out: &mut Vec<u8>, name: &[u8], bytes: Option<&[u8]>) {
     out.extend_from_slice(name);
     match bytes.map(str::from_utf8).transpose() {
@@ -102,7 +109,8 @@ fn write_base64_field(out: &mut Vec<u8>, prefix: &[u8], bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// Appends a colon and the cell as a JSON value. What JSON has no type for, such as a date or an infinite float, becomes a string.
+/// Appends a colon and the cell as a JSON value. What JSON has no type for, such as a date or an
+/// infinite float, becomes a string.
 fn write_cell(out: &mut Vec<u8>, cell: &Cell, kind: ColumnType) {
     match (cell, kind) {
         (Cell::Null, _) => out.extend_from_slice(b":null"),

@@ -1,4 +1,5 @@
-//! What a caller gives to a run: its settings, the source of schemas, and the counters of its progress.
+//! What a caller gives to a run: its settings, the source of schemas, and the counters of its
+//! progress.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ pub struct Options {
     pub topic: String,
     /// The directory that gets `topic=NAME`.
     pub output_root: PathBuf,
-    /// The bucket that receives the complete files. The directory `to` then has to be new, and serves only this run.
+    /// The bucket that receives the complete files. The directory `to` then has to be new, and
+    /// serves only this run.
     pub bucket: Option<bucket::Bucket>,
     /// The format.
     pub format: Format,
@@ -70,7 +72,8 @@ pub struct Options {
 
 /// Where schemas come from.
 pub trait SchemaSource {
-    /// Looks up the schema that a record's mark (its schema id or GUID) names. `None` if there is none.
+    /// Looks up the schema that a record's mark (its schema id or GUID) names. `None` if there is
+    /// none.
     fn schema(
         &self,
         mark: SchemaId,

@@ -7,7 +7,8 @@
 //! | `_FIRST.CURSOR.empty` | nothing: a bookmark for offsets without records, after the last file |
 //! | `.open.tmp` | the file that is being written |
 //!
-//! A lock beside the topic's folder keeps a second export out, so no name appears between a check and a rename.
+//! A lock beside the topic's folder keeps a second export out, so no name appears between a check
+//! and a rename.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io;
@@ -59,7 +60,8 @@ pub(crate) struct OutputDir {
 impl OutputDir {
     /// Locks the topic's output directory against other exports.
     ///
-    /// If the export goes to a bucket, also creates an empty local file for each existing object. The export finds its position from those file names.
+    /// If the export goes to a bucket, also creates an empty local file for each existing object.
+    /// The export finds its position from those file names.
     pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<OutputDir, ExportError> {
         let root =
             std::path::absolute(&options.output_root).map_err(disk_error(&options.output_root))?;
@@ -76,7 +78,8 @@ impl OutputDir {
         for ancestor in root.ancestors() {
             match disk.sync_dir(ancestor) {
                 Err(error) if ancestor == root => return Err(disk_error(ancestor)(error)),
-                // An ancestor may be unreadable or read-only. Then we have not created anything in it.
+                // An ancestor may be unreadable or read-only. Then we have not created anything in
+                // it.
                 _ => {}
             }
         }
@@ -109,9 +112,11 @@ impl OutputDir {
         }
     }
 
-    /// Creates the topic's directory for the first export. Each partition gets a bookmark: an empty file whose name stores the start offset from `start_cursors`.
+    /// Creates the topic's directory for the first export. Each partition gets a bookmark: an empty
+    /// file whose name stores the start offset from `start_cursors`.
     ///
-    /// The bookmarks are prepared in a staging directory and published with one rename. So after a crash, either all partitions have their start offset or none has.
+    /// The bookmarks are prepared in a staging directory and published with one rename. So after a
+    /// crash, either all partitions have their start offset or none has.
     pub(crate) fn initialize(&self, start_cursors: &[Cursor]) -> Result<(), ExportError> {
         let disk = &self.disk;
         let sync_parent = || {
@@ -162,7 +167,9 @@ impl OutputDir {
         self.partition_dir(partition).join(TEMP_FILE_NAME)
     }
 
-    /// Finds where the export of a partition continues: after its last data file, or at a later bookmark (an empty file whose name stores a cursor). Syncs the directory, and removes what a crash has left.
+    /// Finds where the export of a partition continues: after its last data file, or at a later
+    /// bookmark (an empty file whose name stores a cursor). Syncs the directory, and removes what a
+    /// crash has left.
     pub(crate) fn recover(&self, partition: usize) -> Result<RecoveredPartition, ExportError> {
         let dir = self.partition_dir(partition);
         self.disk.create_dir_all(&dir).map_err(disk_error(&dir))?;
@@ -215,7 +222,8 @@ impl OutputDir {
         bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next_offset));
 
         for ((first_offset, cursor), path) in bookmarks {
-            // A bookmark that does not follow the last file is old, or someone has removed files to export them again.
+            // A bookmark that does not follow the last file is old, or someone has removed files to
+            // export them again.
             if recovered.bookmark.is_none()
                 && files_end.is_none_or(|files_end| {
                     files_end == first_offset && files_end < cursor.next_offset
@@ -230,9 +238,12 @@ impl OutputDir {
         Ok(recovered)
     }
 
-    /// Removes duplicate data files, and returns the last file that remains. `files` are sorted by their first offset.
+    /// Removes duplicate data files, and returns the last file that remains. `files` are sorted by
+    /// their first offset.
     ///
-    /// A slow upload of an earlier run can reach the bucket after a later run has exported the same records. Several files then have the same first offset. The longest of them that does not overlap the next file stays.
+    /// A slow upload of an earlier run can reach the bucket after a later run has exported the same
+    /// records. Several files then have the same first offset. The longest of them that does not
+    /// overlap the next file stays.
     fn remove_duplicate_files(&self, files: &[DataFile]) -> Result<Option<DataFile>, ExportError> {
         let mut last_file = None;
         let mut next_file_start = i64::MAX;
@@ -257,9 +268,11 @@ impl OutputDir {
         Ok(last_file)
     }
 
-    /// Handles a log that was truncated at `cursor`. Returns the names of the exported files that reach beyond that offset, which the operator has to move away.
+    /// Handles a log that was truncated at `cursor`. Returns the names of the exported files that
+    /// reach beyond that offset, which the operator has to move away.
     ///
-    /// Also writes a bookmark (an empty file whose name stores a cursor) at the start of those files. So the next run knows where to continue, even if no other file remains.
+    /// Also writes a bookmark (an empty file whose name stores a cursor) at the start of those
+    /// files. So the next run knows where to continue, even if no other file remains.
     pub(crate) fn record_truncation(
         &self,
         partition: usize,
@@ -281,7 +294,8 @@ impl OutputDir {
                 Some(FileName::Bookmark(_, bookmark_cursor))
                     if bookmark_cursor.next_offset > truncation_offset => {}
                 Some(FileName::Data(first_offset, _, name_cursor)) if !is_below_truncation => {
-                    // The first file that starts below the truncation may still end beyond it. All older files are valid.
+                    // The first file that starts below the truncation may still end beyond it. All
+                    // older files are valid.
                     is_below_truncation = first_offset < truncation_offset;
                     if is_below_truncation
                         && self
@@ -292,7 +306,8 @@ impl OutputDir {
                     {
                         continue;
                     }
-                    // The whole file is moved away, so the export has to continue at its first offset.
+                    // The whole file is moved away, so the export has to continue at its first
+                    // offset.
                     cursor.next_offset = cursor.next_offset.min(first_offset);
                 }
                 _ => continue,
@@ -310,9 +325,11 @@ impl OutputDir {
         Ok(invalid_names)
     }
 
-    /// Returns the cursor (the export's position) after a data file's last record, and the file's schema columns.
+    /// Returns the cursor (the export's position) after a data file's last record, and the file's
+    /// schema columns.
     ///
-    /// An NDJSON file has the cursor in its name, which the caller passes as `name_cursor`, and has no columns. A Parquet file has both in its footer.
+    /// An NDJSON file has the cursor in its name, which the caller passes as `name_cursor`, and has
+    /// no columns. A Parquet file has both in its footer.
     fn read_file_cursor(
         &self,
         path: &Path,
@@ -338,7 +355,8 @@ impl OutputDir {
             })
     }
 
-    /// Renames a partition's temporary file to its final name, and uploads it if the export goes to a bucket. The file must be synced already.
+    /// Renames a partition's temporary file to its final name, and uploads it if the export goes to
+    /// a bucket. The file must be synced already.
     pub(crate) fn publish(
         &self,
         partition: usize,
@@ -400,7 +418,8 @@ enum FileName {
 }
 
 impl FileName {
-    /// Parses the name of a data file, or of a bookmark (an empty file whose name stores a cursor). `None` for any other name.
+    /// Parses the name of a data file, or of a bookmark (an empty file whose name stores a cursor).
+    /// `None` for any other name.
     fn parse(name: &str) -> Option<FileName> {
         Some(match name.split('.').collect::<Vec<_>>()[..] {
             [
@@ -443,8 +462,8 @@ fn parse_offset(text: &str) -> Option<i64> {
         .filter(|offset| text.len() == 20 && *offset >= 0)
 }
 
-/// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the broker is not trusted with our
-/// paths.
+/// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the
+/// broker is not trusted with our paths.
 fn escape_topic_name(topic: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
     utf8_percent_encode(topic, ESCAPED).to_string()

@@ -1,7 +1,7 @@
 //! Turns row groups into the bytes of a Parquet file, and reads the cursor from a footer.
 //!
-//! The `parquet` crate writes the schema, the headers of pages and the footer. We fill the pages ourselves: its column
-//! writers take a counted reference for each value, and copy it again.
+//! The `parquet` crate writes the schema, the headers of pages and the footer. We fill the pages
+//! ourselves: its column writers take a counted reference for each value, and copy it again.
 
 pub(crate) mod group;
 mod schema;
@@ -65,7 +65,8 @@ impl ParquetEncoder {
         })
     }
 
-    /// Compresses and writes the pages of one row group, and remembers its column chunks for the footer.
+    /// Compresses and writes the pages of one row group, and remembers its column chunks for the
+    /// footer.
     pub(crate) fn write(
         &mut self,
         group: RowGroup,
@@ -75,7 +76,8 @@ impl ParquetEncoder {
         let mut chunk_infos = Vec::with_capacity(self.schema.num_columns());
         let leaves = group.fixed_columns.into_iter().chain(group.schema_columns);
         for (mut leaf, column) in leaves.zip(self.schema.columns()) {
-            // A column gets its nulls only when a value follows, so those of the last rows are still missing.
+            // A column gets its nulls only when a value follows, so those of the last rows are
+            // still missing.
             leaf.pad_with_nulls(group.rows);
             let mut chunk_info = ColumnChunkInfo {
                 position: self.position,
@@ -120,7 +122,8 @@ impl ParquetEncoder {
         out.write_all(&footer)
     }
 
-    /// Builds the Parquet footer: the row groups, and as key-value pairs the cursor at which the next export continues.
+    /// Builds the Parquet footer: the row groups, and as key-value pairs the cursor at which the
+    /// next export continues.
     fn build_footer(&self, cursor: &Cursor) -> Result<ParquetMetaData, ParquetError> {
         let compression = match self.compression {
             Compression::None => basic::Compression::UNCOMPRESSED,
@@ -194,7 +197,8 @@ fn compress(compression: Compression, plain: Bytes) -> io::Result<Bytes> {
     })
 }
 
-/// Extracts the I/O error from a Parquet error. That preserves its kind, by which a full disk is recognised.
+/// Extracts the I/O error from a Parquet error. That preserves its kind, by which a full disk is
+/// recognised.
 fn into_io_error(error: ParquetError) -> io::Error {
     match error {
         ParquetError::External(cause) => cause
@@ -204,7 +208,8 @@ fn into_io_error(error: ParquetError) -> io::Error {
     }
 }
 
-/// Reads the export's cursor and the schema columns from a Parquet file's footer. Fails with `InvalidData` or `UnexpectedEof` if no export has written the file.
+/// Reads the export's cursor and the schema columns from a Parquet file's footer. Fails with
+/// `InvalidData` or `UnexpectedEof` if no export has written the file.
 pub(crate) fn read_footer(file: &dyn File) -> io::Result<(Cursor, Vec<schemas::Column>)> {
     let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason);
     // A Parquet file ends with the footer's length and the magic, four bytes each.

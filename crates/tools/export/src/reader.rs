@@ -1,8 +1,9 @@
 //! Fetches from all leaders, with one request in flight for each, and feeds the sink.
 //!
-//! It never skips records silently: an offset that the log no longer has is an error. Before it fetches from a leader in a new epoch,
-//! it asks whether that leader still has what was read. On each new connection, [`truncation`] also compares the records, because a restored
-//! node can stay in its epoch.
+//! It never skips records silently: an offset that the log no longer has is an error. Before it
+//! fetches from a leader in a new epoch, it asks whether that leader still has what was read. On
+//! each new connection, [`truncation`] also compares the records, because a restored node can stay
+//! in its epoch.
 
 mod requests;
 mod truncation;
@@ -45,7 +46,8 @@ struct FetchState {
     is_verifying: bool,
     /// The node that got the last request, unless that connection has failed since.
     last_node: Option<i32>,
-    /// The value of `fetch_sequence` when it last returned records. Requests list the lowest first, because a response fills up in that order.
+    /// The value of `fetch_sequence` when it last returned records. Requests list the lowest first,
+    /// because a response fills up in that order.
     last_served: u64,
 }
 
@@ -64,7 +66,8 @@ pub(crate) struct TopicReader {
     states: Vec<FetchState>,
     in_flight: JoinSet<CompletedRequest>,
     busy_nodes: HashSet<i32>,
-    /// One connection for each node. Each is used until it fails, so that no restart of a node goes unnoticed.
+    /// One connection for each node. Each is used until it fails, so that no restart of a node goes
+    /// unnoticed.
     connections: HashMap<i32, Connection>,
     /// `--rate` allows the next request at this time.
     rate_limited_until: Duration,
@@ -88,7 +91,9 @@ fn offset_or_max(listed: &ListedOffset) -> i64 {
 }
 
 impl TopicReader {
-    /// Locks the output directory, and finds the offset at which the export of each partition starts. Unless the export follows the topic, also fixes where each ends. A first run stores its start offsets in the directory.
+    /// Locks the output directory, and finds the offset at which the export of each partition
+    /// starts. Unless the export follows the topic, also fixes where each ends. A first run stores
+    /// its start offsets in the directory.
     pub(crate) async fn open(
         cluster: &Cluster,
         options: &Options,
@@ -212,16 +217,19 @@ impl TopicReader {
             .saturating_sub(self.cluster.env().clock.monotonic())
     }
 
-    /// Records how long to delay the next fetch, after `node` has returned `bytes` with a `throttle_time`. The option `--rate` adds a delay of its own.
+    /// Records how long to delay the next fetch, after `node` has returned `bytes` with a
+    /// `throttle_time`. The option `--rate` adds a delay of its own.
     ///
-    /// While any node throttles, the disk writes are slowed too, since that node may share the disk.
+    /// While any node throttles, the disk writes are slowed too, since that node may share the
+    /// disk.
     fn update_throttling(&mut self, node: i32, bytes: usize, throttle_time: Duration) {
         let now = self.cluster.env().clock.monotonic();
         if let Some(rate) = self.options.rate {
             self.rate_limited_until =
                 now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         }
-        // This response replaces the node's entry. Other entries expire after a while, because a node without more records may never respond again.
+        // This response replaces the node's entry. Other entries expire after a while, because a
+        // node without more records may never respond again.
         self.throttling_nodes
             .retain(|node_id, end| *node_id != node && now < *end + PAUSE_COUNTS_FOR);
         if !throttle_time.is_zero() {
@@ -230,7 +238,8 @@ impl TopicReader {
         self.sink.set_throttled(!self.throttling_nodes.is_empty());
     }
 
-    /// Whether a partition is exported up to its end offset, and all checks for a truncation of its log have passed. The cursor is the export's position in the partition.
+    /// Whether a partition is exported up to its end offset, and all checks for a truncation of its
+    /// log have passed. The cursor is the export's position in the partition.
     fn is_done(&self, partition: usize) -> bool {
         let output = &self.sink.partitions[partition];
         let state = &self.states[partition];
@@ -245,7 +254,8 @@ impl TopicReader {
             && is_log_verified
     }
 
-    /// Fetches until all partitions are exported, and retries transient failures. Unless the export follows the topic, fails after [`STUCK_AFTER`] without progress.
+    /// Fetches until all partitions are exported, and retries transient failures. Unless the export
+    /// follows the topic, fails after [`STUCK_AFTER`] without progress.
     pub(crate) async fn run(
         &mut self,
         schemas: &impl SchemaSource,
@@ -285,7 +295,8 @@ impl TopicReader {
             }
 
             self.sink.complete_due_files(self.options.file_age).await?;
-            // The deadline is renewed only now, because completing the files may have waited for a slow bucket.
+            // The deadline is renewed only now, because completing the files may have waited for a
+            // slow bucket.
             if has_progressed {
                 stuck_deadline = Deadline::after(STUCK_AFTER);
             }
@@ -294,7 +305,9 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Runs one iteration of the fetch loop: refreshes the metadata if that is due, sends requests to the idle leaders, and handles at most one response. While the export is rate limited or throttled, it only sleeps.
+    /// Runs one iteration of the fetch loop: refreshes the metadata if that is due, sends requests
+    /// to the idle leaders, and handles at most one response. While the export is rate limited or
+    /// throttled, it only sleeps.
     ///
     /// Fails if an epoch check shows that a log was truncated below the exported records.
     async fn poll_once(&mut self, schemas: &impl SchemaSource) -> Result<(), ExportError> {
@@ -416,12 +429,14 @@ impl TopicReader {
         result
     }
 
-    /// Refreshes the topic's leaders. If the export keeps waiting for new records (`options.follows`), also adds new partitions. Fails if the topic was recreated.
+    /// Refreshes the topic's leaders. If the export keeps waiting for new records
+    /// (`options.follows`), also adds new partitions. Fails if the topic was recreated.
     async fn refresh_metadata(&mut self) -> Result<(), ExportError> {
         self.cluster.uncache_topic(&self.topic.name);
         let topic = match self.cluster.topic(&self.topic.name).await {
             Err(error @ ClientError::UnknownTopic { .. }) => {
-                // A node that has just started may not know the topic yet, so the error is tolerated for a while.
+                // A node that has just started may not know the topic yet, so the error is
+                // tolerated for a while.
                 let deadline = self
                     .unknown_topic_deadline
                     .get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
@@ -460,9 +475,11 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Sends a request to each leader that has none in flight: OffsetForLeaderEpoch if one of its partitions has a new leader epoch, and Fetch otherwise.
+    /// Sends a request to each leader that has none in flight: OffsetForLeaderEpoch if one of its
+    /// partitions has a new leader epoch, and Fetch otherwise.
     ///
-    /// On a new connection, the fetch starts at the last exported record, to verify that the log still has it.
+    /// On a new connection, the fetch starts at the last exported record, to verify that the log
+    /// still has it.
     fn send_requests(&mut self) {
         let mut by_node: BTreeMap<i32, Vec<(usize, i32, i32)>> = BTreeMap::new();
         for (index, partition) in self
@@ -486,7 +503,8 @@ impl TopicReader {
             }
         }
         for (node, mut partitions) in by_node {
-            // A response fills up in the order of the request, so the least recently served partition comes first.
+            // A response fills up in the order of the request, so the least recently served
+            // partition comes first.
             partitions.sort_by_key(|&(index, ..)| self.states[index].last_served);
             let mut epoch_checks = Vec::new();
             let mut fetches = Vec::new();
@@ -562,9 +580,11 @@ impl TopicReader {
         }
     }
 
-    /// Handles one partition of a fetch response, and passes its batches to the sink, which writes the files. `is_response_empty` says that no partition in the response has records.
+    /// Handles one partition of a fetch response, and passes its batches to the sink, which writes
+    /// the files. `is_response_empty` says that no partition in the response has records.
     ///
-    /// The first fetch on a connection goes back to the last exported record. Its batches are used to verify that the log was not truncated and rewritten.
+    /// The first fetch on a connection goes back to the last exported record. Its batches are used
+    /// to verify that the log was not truncated and rewritten.
     async fn handle_partition_data(
         &mut self,
         partition: usize,
@@ -585,7 +605,8 @@ impl TopicReader {
             if cursor.last_record.is_some() && data.high_watermark < cursor.next_offset {
                 return self.handle_out_of_range(partition).await;
             }
-            // The other partitions may have filled the response, so verify with the next fetch. If the whole response is empty, compaction has removed the last exported record.
+            // The other partitions may have filled the response, so verify with the next fetch. If
+            // the whole response is empty, compaction has removed the last exported record.
             if bytes.is_empty() && !is_response_empty && cursor.last_record.is_some() {
                 return Ok(());
             }
@@ -604,7 +625,9 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Handles OFFSET_OUT_OF_RANGE for a partition. If the next offset to export is beyond the log's end, the log was truncated. If it is below the log's start, retention has deleted records: that is an error, unless `--skip-missing` allows the gap.
+    /// Handles OFFSET_OUT_OF_RANGE for a partition. If the next offset to export is beyond the
+    /// log's end, the log was truncated. If it is below the log's start, retention has deleted
+    /// records: that is an error, unless `--skip-missing` allows the gap.
     async fn handle_out_of_range(&mut self, partition: usize) -> Result<(), ExportError> {
         let find_offset = async |spec| {
             let offsets =
@@ -621,7 +644,9 @@ impl TopicReader {
         if next_offset > log_end {
             return Err(self.truncation_error(partition, log_end).await);
         } else if next_offset >= log_start {
-            // The next offset is valid. Either the fetch went back to the last exported record, which retention has deleted: then forget that record. Or the leader has changed: then wait and retry.
+            // The next offset is valid. Either the fetch went back to the last exported record,
+            // which retention has deleted: then forget that record. Or the leader has changed: then
+            // wait and retry.
             let last_record = &mut self.sink.partitions[partition].cursor.last_record;
             let deleted_record = last_record.take_if(|(offset, _)| *offset < log_start);
             if deleted_record.is_none() {
@@ -630,7 +655,8 @@ impl TopicReader {
         } else if self.options.skips_missing {
             tracing::warn!(partition = %topic_partition, from = next_offset, to = log_start, "skipping deleted records");
             self.sink.progress.skipped += log_start.abs_diff(next_offset);
-            // The skipped records may have had any timestamp up to now, which the truncation check must allow for.
+            // The skipped records may have had any timestamp up to now, which the truncation check
+            // must allow for.
             self.sink
                 .raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
             self.sink.advance_cursor(partition, log_start, None);

@@ -1,7 +1,7 @@
 //! Takes fetched batches, and decides which rows share a file. It knows no network.
 //!
-//! Invariant at every `await`: a partition's files and its open file hold exactly the committed records below its
-//! cursor. So a run can stop anywhere, and complete its open files.
+//! Invariant at every `await`: a partition's files and its open file hold exactly the committed
+//! records below its cursor. So a run can stop anywhere, and complete its open files.
 
 mod decoder;
 
@@ -82,7 +82,8 @@ pub(crate) struct FileSink {
 }
 
 impl FileSink {
-    /// Locks the output directory, and starts the threads that write to it. The sink has no partitions until [`FileSink::add_partitions`] adds them.
+    /// Locks the output directory, and starts the threads that write to it. The sink has no
+    /// partitions until [`FileSink::add_partitions`] adds them.
     pub(crate) fn open(env: &Env, options: &Options) -> Result<FileSink, ExportError> {
         let output_dir = Arc::new(OutputDir::lock(&env.disk, options)?);
         Ok(FileSink {
@@ -102,7 +103,8 @@ impl FileSink {
         self.writers.set_throttled(is_throttled);
     }
 
-    /// Adds partitions until there are `count`, and reads from the output directory where the export of each continues. Fails if the files belong to a topic with another id.
+    /// Adds partitions until there are `count`, and reads from the output directory where the
+    /// export of each continues. Fails if the files belong to a topic with another id.
     ///
     /// A partition without files was created after the first run, so it starts at offset 0.
     pub(crate) fn add_partitions(
@@ -117,7 +119,8 @@ impl FileSink {
                 return Err(ExportError::TopicIdMismatch(self.output_dir.dir.clone()));
             }
 
-            // Start from the column types of the earlier files, so that types only ever widen. Query engines fail to combine some types across files.
+            // Start from the column types of the earlier files, so that types only ever widen.
+            // Query engines fail to combine some types across files.
             self.decoder.schema_union.merge_columns(recovered.columns);
             self.partitions.push(PartitionOutput {
                 cursor: Cursor { topic_id, ..cursor },
@@ -131,7 +134,8 @@ impl FileSink {
         Ok(())
     }
 
-    /// Writes the committed records in the fetched `bytes` to a partition's open file. Advances the partition's cursor (the export's position), at most to the end offset of this export.
+    /// Writes the committed records in the fetched `bytes` to a partition's open file. Advances the
+    /// partition's cursor (the export's position), at most to the end offset of this export.
     pub(crate) async fn write_batches(
         &mut self,
         partition: usize,
@@ -140,7 +144,9 @@ impl FileSink {
         schemas: &impl SchemaSource,
     ) -> Result<(), ExportError> {
         let mut filter = AbortFilter::new(Isolation::ReadCommitted, aborted);
-        // The cursor keeps an upper bound of the timestamps below it, to detect a rewritten log. It must also cover records that this replica has already deleted, so it is raised to the current time.
+        // The cursor keeps an upper bound of the timestamps below it, to detect a rewritten log. It
+        // must also cover records that this replica has already deleted, so it is raised to the
+        // current time.
         self.raise_max_timestamp(partition, self.clock.wall_ms());
         for batch in records::batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
@@ -166,13 +172,15 @@ impl FileSink {
         Ok(())
     }
 
-    /// Raises the cursor's `max_timestamp_ms`: records with timestamps up to `time_ms` may now be below the cursor.
+    /// Raises the cursor's `max_timestamp_ms`: records with timestamps up to `time_ms` may now be
+    /// below the cursor.
     pub(crate) fn raise_max_timestamp(&mut self, partition: usize, time_ms: i64) {
         let max_timestamp_ms = &mut self.partitions[partition].cursor.max_timestamp_ms;
         *max_timestamp_ms = time_ms.max(*max_timestamp_ms);
     }
 
-    /// Returns the checksum of the record at `offset`, if the first batch of `bytes` has it. A transaction marker does not count.
+    /// Returns the checksum of the record at `offset`, if the first batch of `bytes` has it. A
+    /// transaction marker does not count.
     pub(crate) fn checksum_at(
         &self,
         partition: usize,
@@ -202,7 +210,9 @@ impl FileSink {
         Ok(target.map(|record| checksum(&batch, &record)))
     }
 
-    /// Handles a truncation of the partition's log at `offset`. Stops the writer threads, which discards the unfinished files, since those can hold records that the log has lost. Returns the names of the complete files that reach beyond `offset`.
+    /// Handles a truncation of the partition's log at `offset`. Stops the writer threads, which
+    /// discards the unfinished files, since those can hold records that the log has lost. Returns
+    /// the names of the complete files that reach beyond `offset`.
     pub(crate) fn record_truncation(
         &mut self,
         partition: usize,
@@ -218,7 +228,9 @@ impl FileSink {
             .record_truncation(partition, Cursor::new(offset, max_timestamp_ms, topic_id))
     }
 
-    /// Decodes and buffers the records of one batch that lie between the export's cursor and its end offset. Flushes full buffers, and starts a new file when a schema needs other columns. Remembers the checksum of the last record, to detect a truncation later.
+    /// Decodes and buffers the records of one batch that lie between the export's cursor and its
+    /// end offset. Flushes full buffers, and starts a new file when a schema needs other columns.
+    /// Remembers the checksum of the last record, to detect a truncation later.
     async fn write_batch(
         &mut self,
         partition: usize,
@@ -289,7 +301,8 @@ impl FileSink {
         Ok(())
     }
 
-    /// Appends a record to the partition's row buffer, and starts a file if there is none. Returns whether the buffer is full, and whether the file is.
+    /// Appends a record to the partition's row buffer, and starts a file if there is none. Returns
+    /// whether the buffer is full, and whether the file is.
     fn buffer_record(
         &mut self,
         partition: usize,
@@ -367,7 +380,9 @@ impl FileSink {
 
     /// Queues a partition's buffered rows for the writer threads.
     ///
-    /// With `FlushMode::CompleteFile`, or if the file has too many column chunks, also completes the file, which stores the cursor (the export's position). If there is no open file, the cursor goes into a bookmark: an empty file whose name stores it.
+    /// With `FlushMode::CompleteFile`, or if the file has too many column chunks, also completes
+    /// the file, which stores the cursor (the export's position). If there is no open file, the
+    /// cursor goes into a bookmark: an empty file whose name stores it.
     async fn flush(&mut self, partition: usize, mode: FlushMode) -> Result<(), ExportError> {
         let mut completes_file = mode == FlushMode::CompleteFile;
         // All open files share one limit of Parquet column chunks.
@@ -411,7 +426,9 @@ impl FileSink {
         Ok(())
     }
 
-    /// Completes the open file of each partition that has had unsaved progress for `max_age`, or has reached its end offset. Completing a file stores the export's position on disk. Fails if a writer thread has stopped.
+    /// Completes the open file of each partition that has had unsaved progress for `max_age`, or
+    /// has reached its end offset. Completing a file stores the export's position on disk. Fails if
+    /// a writer thread has stopped.
     pub(crate) async fn complete_due_files(
         &mut self,
         max_age: Duration,

@@ -1,6 +1,8 @@
-//! Keeps a bucket in step with an export's directory, which then has an empty placeholder file for each object.
+//! Keeps a bucket in step with an export's directory, which then has an empty placeholder file for
+//! each object.
 //!
-//! The bucket is the only state. It has no rename, so an object `_begun` says that all partitions have their first bookmark.
+//! The bucket is the only state. It has no rename, so an object `_begun` says that all partitions
+//! have their first bookmark.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -42,7 +44,8 @@ impl BucketSync {
         })
     }
 
-    /// Runs a bucket request for the object that the local `path` stands for, and blocks until it completes.
+    /// Runs a bucket request for the object that the local `path` stands for, and blocks until it
+    /// completes.
     fn run_blocking<T: Send + 'static, F>(
         &self,
         path: &Path,
@@ -66,9 +69,12 @@ impl BucketSync {
             .map_err(io::Error::other)
     }
 
-    /// Creates an empty local file for each bucket object under the topic's directory `dir`. The export finds its position from these file names.
+    /// Creates an empty local file for each bucket object under the topic's directory `dir`. The
+    /// export finds its position from these file names.
     ///
-    /// A first run stores one `.empty` object with the start offset of each partition, and then a marker object. If only `.empty` objects exist, that run was interrupted, and this deletes them.
+    /// A first run stores one `.empty` object with the start offset of each partition, and then a
+    /// marker object. If only `.empty` objects exist, that run was interrupted, and this deletes
+    /// them.
     pub(crate) fn create_placeholders(&self, dir: &Path) -> io::Result<()> {
         let names = self.run_blocking(dir, async |bucket, name| {
             bucket.list(&name, usize::MAX).await
@@ -101,7 +107,8 @@ impl BucketSync {
         })
     }
 
-    /// Stores the first bookmarks of a topic, and then `_begun`, so that the next run uses all of them or none.
+    /// Stores the first bookmarks of a topic, and then `_begun`, so that the next run uses all of
+    /// them or none.
     pub(crate) fn initialize(
         &self,
         dir: &Path,
@@ -112,7 +119,8 @@ impl BucketSync {
             .and_then(|()| self.put_empty(&dir.join(INITIALIZED_MARKER)))
     }
 
-    /// Uploads the local `file` as the bucket object that the local `path` stands for. Then empties `file`, since only its name is still needed. Fails if the object exists.
+    /// Uploads the local `file` as the bucket object that the local `path` stands for. Then empties
+    /// `file`, since only its name is still needed. Fails if the object exists.
     pub(crate) fn upload_file(&self, file: &Path, path: &Path) -> io::Result<()> {
         let content = self.disk.read(file, FILE_BYTES_MAX)?;
         if !self.run_blocking(path, async |bucket, name| {
@@ -126,7 +134,8 @@ impl BucketSync {
         self.disk.open(file, OpenMode::Write)?.set_len(0)
     }
 
-    /// Downloads the object for `path` into its empty local file, calls `read`, and empties the file again.
+    /// Downloads the object for `path` into its empty local file, calls `read`, and empties the
+    /// file again.
     pub(crate) fn with_downloaded<T>(
         &self,
         path: &Path,

@@ -1,6 +1,7 @@
 //! The type of a column whose field has changed its type, and the conversion of cells to it.
 //!
-//! A number stays a number, and a time a time, so that a query orders and sums old and new files alike.
+//! A number stays a number, and a time a time, so that a query orders and sums old and new files
+//! alike.
 
 use schemas::{Cell, ColumnType};
 
@@ -12,7 +13,8 @@ const PRECISION_MAX: u8 = 38;
 const DOUBLE_DIGITS: u32 = 15;
 const MILLIS_PER_DAY: i64 = 86_400_000;
 
-/// Returns the narrowest type for a `column` that, after a schema change, also gets values of the type `field`.
+/// Returns the narrowest type for a `column` that, after a schema change, also gets values of the
+/// type `field`.
 pub(crate) fn common_type(column: ColumnType, field: ColumnType) -> ColumnType {
     use ColumnType::{
         Bytes, Date, Double, Float, Int, Long, Text, TimestampMicros, TimestampMillis,
@@ -20,7 +22,8 @@ pub(crate) fn common_type(column: ColumnType, field: ColumnType) -> ColumnType {
     let is_number = |kind| matches!(kind, Float | Double) || decimal_digits(kind).is_some();
     match (column, field) {
         _ if column == field => column,
-        // A logical type was added or removed. The column keeps its meaning, because no reader combines numbers with times.
+        // A logical type was added or removed. The column keeps its meaning, because no reader
+        // combines numbers with times.
         (Int, Date) | (Date, Int) | (TimestampMillis | TimestampMicros, Int | Long) => column,
         (Int | Long, Int | Long | Date | TimestampMillis | TimestampMicros) => Long,
         (Date, TimestampMillis) | (TimestampMillis, Date) => TimestampMillis,
@@ -41,7 +44,8 @@ struct Digits {
     fraction: u8,
 }
 
-/// The digits that an integer or decimal type has before and after the point. `None` for other types.
+/// The digits that an integer or decimal type has before and after the point. `None` for other
+/// types.
 fn decimal_digits(kind: ColumnType) -> Option<Digits> {
     let (precision, scale) = match kind {
         ColumnType::Int => (10, 0),

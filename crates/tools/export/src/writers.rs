@@ -1,6 +1,8 @@
-//! The worker threads that compress, write and publish files. A partition always uses the same worker, so its jobs stay in order.
+//! The worker threads that compress, write and publish files. A partition always uses the same
+//! worker, so its jobs stay in order.
 //!
-//! A worker stops at its first error and removes its open files, so nothing appears after a file that failed. A file has a handle only during a job, because partitions can outnumber handles.
+//! A worker stops at its first error and removes its open files, so nothing appears after a file
+//! that failed. A file has a handle only during a job, because partitions can outnumber handles.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice, Write};
@@ -50,7 +52,8 @@ pub(crate) struct WriterPool {
     throttle: Arc<DiskThrottle>,
 }
 
-/// Makes the workers write one at a time and in small steps, so that a broker on the same disk does not have to wait.
+/// Makes the workers write one at a time and in small steps, so that a broker on the same disk does
+/// not have to wait.
 #[derive(Default)]
 struct DiskThrottle {
     is_on: AtomicBool,
@@ -59,7 +62,8 @@ struct DiskThrottle {
 }
 
 impl WriterPool {
-    /// Starts the worker threads that write files into `output_dir`, each with its own queue of jobs. They share one limit on queued bytes.
+    /// Starts the worker threads that write files into `output_dir`, each with its own queue of
+    /// jobs. They share one limit on queued bytes.
     pub(crate) fn start(output_dir: &Arc<OutputDir>) -> Result<WriterPool, ExportError> {
         let queue_capacity = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let queues = vec![];
@@ -72,7 +76,8 @@ impl WriterPool {
             output_dir: output_dir.clone(),
             throttle,
         };
-        // Up to twice the disk's threads, so that some can compress while others wait for a sync. A simulated disk has one thread, and gets one worker.
+        // Up to twice the disk's threads, so that some can compress while others wait for a sync. A
+        // simulated disk has one thread, and gets one worker.
         for _ in 0..(2 * output_dir.disk.threads_max() - 1).min(LANES_MAX) {
             let (queue, jobs) = mpsc::channel();
             let output_dir = output_dir.clone();
@@ -100,12 +105,14 @@ impl WriterPool {
         self.throttle.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// Waits until the queues of the writer threads have capacity for `bytes`, and reserves it. Fails with a worker's error if one has stopped.
+    /// Waits until the queues of the writer threads have capacity for `bytes`, and reserves it.
+    /// Fails with a worker's error if one has stopped.
     pub(crate) async fn reserve(
         &mut self,
         bytes: usize,
     ) -> Result<OwnedSemaphorePermit, ExportError> {
-        // The minimum bounds the number of queued jobs without rows. The maximum lets an oversized buffer pass.
+        // The minimum bounds the number of queued jobs without rows. The maximum lets an oversized
+        // buffer pass.
         let permits = bytes.clamp(4096, QUEUED_BYTES_MAX) as u32;
         self.queue_capacity
             .clone()
@@ -138,7 +145,8 @@ impl WriterPool {
         disk_error(&self.output_dir.dir)(io::Error::other("a thread that writes has stopped"))
     }
 
-    /// Waits until all workers have finished their jobs. Returns the number and the total size of the published files.
+    /// Waits until all workers have finished their jobs. Returns the number and the total size of
+    /// the published files.
     pub(crate) fn join(&mut self) -> Result<FileTotals, ExportError> {
         self.queues.clear();
         let results: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
@@ -183,7 +191,9 @@ struct Appender<'a> {
 }
 
 impl Write for Appender<'_> {
-    /// Appends up to `step_bytes` to the file, and syncs it after every `step_bytes`. So a broker on the same disk never waits behind the sync of a whole file. While a broker throttles the export, the steps are smaller, and only one thread writes at a time.
+    /// Appends up to `step_bytes` to the file, and syncs it after every `step_bytes`. So a broker
+    /// on the same disk never waits behind the sync of a whole file. While a broker throttles the
+    /// export, the steps are smaller, and only one thread writes at a time.
     ///
     /// Also evicts the file from the page cache, where it would push out the broker's records.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -217,7 +227,8 @@ impl Write for Appender<'_> {
 }
 
 impl WriterWorker {
-    /// Runs the queued file operations until the channel closes or one fails. Returns the number and the size of the completed files.
+    /// Runs the queued file operations until the channel closes or one fails. Returns the number
+    /// and the size of the completed files.
     fn run(mut self, messages: &mpsc::Receiver<JobBatch>) -> Result<FileTotals, ExportError> {
         for (partition, jobs, _permit) in messages {
             for job in jobs {
@@ -228,7 +239,9 @@ impl WriterWorker {
         Ok(self.totals)
     }
 
-    /// Performs one file operation for a partition: appends buffered rows to its temporary file, completes that file, or writes or removes a bookmark (an empty file whose name stores the export's position).
+    /// Performs one file operation for a partition: appends buffered rows to its temporary file,
+    /// completes that file, or writes or removes a bookmark (an empty file whose name stores the
+    /// export's position).
     fn execute_job(&mut self, partition: usize, job: WriteJob) -> io::Result<()> {
         let OutputDir { disk, format, .. } = &*self.output_dir;
         let path = self.output_dir.temp_file_path(partition);
@@ -292,7 +305,8 @@ impl Drop for WriterWorker {
     fn drop(&mut self) {
         self.queue_capacity.close();
         for partition in self.open_files.keys() {
-            // The open file may take up the last free space of the disk. If the removal fails, the next run removes it.
+            // The open file may take up the last free space of the disk. If the removal fails, the
+            // next run removes it.
             let _ = self
                 .output_dir
                 .disk

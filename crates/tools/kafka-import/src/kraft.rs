@@ -50,7 +50,8 @@ pub(crate) struct Topic {
     pub leader_epochs: BTreeMap<i32, i32>,
 }
 
-/// Replays Kafka's KRaft metadata log in `dir`: its newest snapshot, and then the segments after it.
+/// Replays Kafka's KRaft metadata log in `dir`: its newest snapshot, and then the segments after
+/// it.
 pub(crate) fn read_metadata_log(disk: &dyn Disk, dir: &Path) -> Result<KraftMetadata, ImportError> {
     let mut kraft = KraftMetadata::default();
     let names: Vec<String> = disk
@@ -106,7 +107,8 @@ fn snapshot_end(name: &str) -> Option<Offset> {
     Some(Offset(end.parse().ok()?))
 }
 
-/// Applies the records of one KRaft snapshot or segment to `kraft`. Skips batches that end at or before `start_offset`, and aborted metadata transactions.
+/// Applies the records of one KRaft snapshot or segment to `kraft`. Skips batches that end at or
+/// before `start_offset`, and aborted metadata transactions.
 fn replay_file(
     disk: &dyn Disk,
     path: &Path,
@@ -187,7 +189,8 @@ fn api_key(value: &Bytes) -> Result<u32, DecodeError> {
 }
 
 impl KraftMetadata {
-    /// Replays one KRaft metadata record. Fails if a record that the import needs has a newer version than it can decode.
+    /// Replays one KRaft metadata record. Fails if a record that the import needs has a newer
+    /// version than it can decode.
     pub(super) fn apply(&mut self, value: &Bytes) -> Result<(), String> {
         let mut reader = Reader::new(value);
         let describe = |error: DecodeError| error.to_string();
@@ -210,7 +213,9 @@ impl KraftMetadata {
             .map_err(describe)
     }
 
-    /// Decodes the fields of a KRaft metadata record with the API key `key`, and applies them. ACLs, credentials, tokens and quotas are only counted, for the report of what is not imported.
+    /// Decodes the fields of a KRaft metadata record with the API key `key`, and applies them.
+    /// ACLs, credentials, tokens and quotas are only counted, for the report of what is not
+    /// imported.
     fn apply_fields(
         &mut self,
         key: u32,

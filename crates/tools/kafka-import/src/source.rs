@@ -97,7 +97,9 @@ impl ImportPlan {
         self.partitions().map(|partition| partition.bytes).sum()
     }
 
-    /// Reads every batch of the Kafka partitions to import, and fails at the first one that is corrupt or in an unsupported format. Calls `on_progress` with the size of each checked partition. Adds a warning to `not_imported` for each topic with open transactions.
+    /// Reads every batch of the Kafka partitions to import, and fails at the first one that is
+    /// corrupt or in an unsupported format. Calls `on_progress` with the size of each checked
+    /// partition. Adds a warning to `not_imported` for each topic with open transactions.
     pub fn check(&mut self, disk: &dyn Disk, on_progress: &dyn Fn(u64)) -> Result<(), ImportError> {
         for topic in &mut self.topics {
             let mut partitions_with_open_txn = 0;
@@ -119,7 +121,9 @@ impl ImportPlan {
 }
 
 impl Partition {
-    /// Checks the CRC and the offset of every batch in a Kafka partition directory. Records the log end offset, the number of records, and the offset gaps that compaction has left between segments.
+    /// Checks the CRC and the offset of every batch in a Kafka partition directory. Records the log
+    /// end offset, the number of records, and the offset gaps that compaction has left between
+    /// segments.
     ///
     /// Returns whether a transaction is still open at the end.
     fn check(&mut self, disk: &dyn Disk) -> Result<bool, ImportError> {
@@ -200,7 +204,8 @@ impl Partition {
     }
 }
 
-/// Plans an import: reads Kafka's KRaft metadata, and finds each of its partitions in the broker's `log_dirs`. Fails if a partition is missing, or if the directories are of different clusters.
+/// Plans an import: reads Kafka's KRaft metadata, and finds each of its partitions in the broker's
+/// `log_dirs`. Fails if a partition is missing, or if the directories are of different clusters.
 pub fn plan_import(
     disk: &dyn Disk,
     log_dirs: &[PathBuf],
@@ -298,7 +303,8 @@ pub fn plan_import(
     Ok(plan)
 }
 
-/// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its cluster id.
+/// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its
+/// cluster id.
 fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, ImportError> {
     let dir_name = dir.display();
     let Ok(meta) = disk.read(&dir.join(META_PROPERTIES_FILE), SMALL_FILE_MAX) else {
@@ -333,7 +339,8 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, ImportError> {
     Ok(cluster_id.trim().to_owned())
 }
 
-/// Lists the files to copy from the directory of one Kafka partition. Fails unless the directory belongs to the topic `topic_id`.
+/// Lists the files to copy from the directory of one Kafka partition. Fails unless the directory
+/// belongs to the topic `topic_id`.
 fn plan_partition(
     disk: &dyn Disk,
     dir: PathBuf,
@@ -419,7 +426,8 @@ fn read_log_starts(disk: &dyn Disk, dir: &Path) -> BTreeMap<(String, i32), Offse
         .collect()
 }
 
-/// Returns those settings of a Kafka topic that Walser supports on one node, as text and typed. Adds a description of each other one to `not_imported`.
+/// Returns those settings of a Kafka topic that Walser supports on one node, as text and typed.
+/// Adds a description of each other one to `not_imported`.
 fn supported_topic_configs(
     topic: &str,
     configs: Option<&BTreeMap<String, String>>,
@@ -454,7 +462,8 @@ fn supported_topic_configs(
     (supported, resolved)
 }
 
-/// Copies the supported cluster-wide broker settings from Kafka's metadata into `plan`. Lists the other broker settings, and the kinds of metadata that are not imported, in `plan.not_imported`.
+/// Copies the supported cluster-wide broker settings from Kafka's metadata into `plan`. Lists the
+/// other broker settings, and the kinds of metadata that are not imported, in `plan.not_imported`.
 fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut ImportPlan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {

@@ -18,7 +18,8 @@ use records::{
 use super::source::{ImportPlan, OffsetGap, Topic};
 use crate::error::ImportError;
 
-/// Copies the planned Kafka partitions into the new log directory `dir`, and checks the copies. Calls `on_progress` with the size of each partition twice: after its copy and after its check.
+/// Copies the planned Kafka partitions into the new log directory `dir`, and checks the copies.
+/// Calls `on_progress` with the size of each partition twice: after its copy and after its check.
 pub fn copy_partitions(
     disk: &dyn Disk,
     dir: &LogDir,
@@ -47,7 +48,8 @@ pub fn copy_partitions(
         .try_for_each(|topic| verify_copied_logs(dir, topic, on_progress))
 }
 
-/// Appends empty batches for the offsets that Kafka's cleaner has removed at the end of a segment. Walser's logs need them to tell a compacted segment from a truncated one.
+/// Appends empty batches for the offsets that Kafka's cleaner has removed at the end of a segment.
+/// Walser's logs need them to tell a compacted segment from a truncated one.
 fn fill_offset_gap(disk: &dyn Disk, dir: &Path, gap: &OffsetGap) -> Result<(), ImportError> {
     let file = disk.open(&dir.join(&gap.file), OpenMode::Write)?;
     let mut next_offset = gap.start_offset;
@@ -77,7 +79,8 @@ fn fill_offset_gap(disk: &dyn Disk, dir: &Path, gap: &OffsetGap) -> Result<(), I
     Ok(())
 }
 
-/// Opens the copy of each partition of `topic` as a log, checks every batch and the log end offset, and closes it cleanly. Calls `on_progress` with the size of each.
+/// Opens the copy of each partition of `topic` as a log, checks every batch and the log end offset,
+/// and closes it cleanly. Calls `on_progress` with the size of each.
 fn verify_copied_logs(
     dir: &LogDir,
     topic: &Topic,

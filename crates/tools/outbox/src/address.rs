@@ -1,4 +1,5 @@
-//! Where a database is, from its URL and libpq's variables. No error repeats the URL, because it may hold a password.
+//! Where a database is, from its URL and libpq's variables. No error repeats the URL, because it
+//! may hold a password.
 
 #[cfg(test)]
 mod tests;
@@ -45,7 +46,8 @@ fn invalid(reason: impl Into<String>) -> OutboxError {
 }
 
 impl DatabaseAddress {
-    /// Parses a PostgreSQL URL as libpq, JDBC or a framework writes it. Settings that it lacks come from libpq's environment variables, through `get_env`.
+    /// Parses a PostgreSQL URL as libpq, JDBC or a framework writes it. Settings that it lacks come
+    /// from libpq's environment variables, through `get_env`.
     ///
     /// Other users can see a command line, so a URL from there must have no password.
     pub fn parse(
@@ -102,7 +104,8 @@ fn driver_config(settings: &Settings) -> Result<Config, OutboxError> {
         config.options(options);
     }
 
-    // Channel binding is off unless the URL asks for it, because a proxy that terminates TLS breaks it.
+    // Channel binding is off unless the URL asks for it, because a proxy that terminates TLS breaks
+    // it.
     config.channel_binding(match get("channel_binding") {
         None | Some("disable") => ChannelBinding::Disable,
         Some("prefer") => ChannelBinding::Prefer,
@@ -112,8 +115,8 @@ fn driver_config(settings: &Settings) -> Result<Config, OutboxError> {
     Ok(config)
 }
 
-/// The database schema from the option `schema`, or else from JDBC's `currentSchema`. That is a search path, in which unquoted names
-/// are folded to lower case.
+/// The database schema from the option `schema`, or else from JDBC's `currentSchema`. That is a
+/// search path, in which unquoted names are folded to lower case.
 fn schema_name(settings: &Settings) -> Option<String> {
     let from_search_path = settings
         .get("currentSchema")
@@ -125,7 +128,8 @@ fn schema_name(settings: &Settings) -> Option<String> {
     settings.get("schema").cloned().or(from_search_path)
 }
 
-/// Returns each PostgreSQL host with its port. The option `port` has one port for all hosts, or one for each. It takes precedence over `HOST:PORT`, and that over `env_port`.
+/// Returns each PostgreSQL host with its port. The option `port` has one port for all hosts, or one
+/// for each. It takes precedence over `HOST:PORT`, and that over `env_port`.
 fn hosts_and_ports<'a>(
     settings: &'a Settings,
     env_port: Option<&str>,
@@ -185,21 +189,25 @@ fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// The TLS settings for PostgreSQL's `sslmode`, or `None` for plaintext. Unlike in libpq, every mode with TLS checks the certificate, and none falls back to plaintext. `is_local` says that all hosts are loopback addresses.
+/// The TLS settings for PostgreSQL's `sslmode`, or `None` for plaintext. Unlike in libpq, every
+/// mode with TLS checks the certificate, and none falls back to plaintext. `is_local` says that all
+/// hosts are loopback addresses.
 fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSettings>, OutboxError> {
     let get = |name| settings.get(name).map(String::as_str);
     let root_cert = get("sslrootcert");
     let ca_file = root_cert
         .filter(|path| *path != "system")
         .map(PathBuf::from);
-    // In the modes `allow` and `prefer`, plaintext is used only for local hosts, and only if no other option implies TLS.
+    // In the modes `allow` and `prefer`, plaintext is used only for local hosts, and only if no
+    // other option implies TLS.
     let needs_tls = !is_local || root_cert.is_some() || get("channel_binding") == Some("require");
 
     let skips_hostname_check = match get("sslmode") {
         Some("disable") => return Ok(None),
         None | Some("allow" | "prefer") if !needs_tls => return Ok(None),
         None | Some("allow" | "prefer" | "verify-full") => false,
-        // The host name may only be ignored with a private CA, since anybody can get a certificate from a public one.
+        // The host name may only be ignored with a private CA, since anybody can get a certificate
+        // from a public one.
         Some("require" | "verify-ca") => ca_file.is_some() && get("sslaccept") != Some("strict"),
         Some(_) => {
             return Err(invalid(

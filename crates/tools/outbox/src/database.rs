@@ -24,10 +24,12 @@ use crate::schema::{OutboxTable, QUEUE_SUFFIX, RelayTables};
 /// The first version of PostgreSQL that can end an idle session.
 const VERSION_MIN: i32 = 14;
 
-/// A fixed search path. Otherwise a function that any user has created could replace a built-in one.
+/// A fixed search path. Otherwise a function that any user has created could replace a built-in
+/// one.
 pub(crate) const SEARCH_PATH: &str = "search_path = pg_catalog, pg_temp";
 
-/// How often a relay compares its session with that of a second connection, and how long it waits for that connection.
+/// How often a relay compares its session with that of a second connection, and how long it waits
+/// for that connection.
 const SESSION_PROBES: usize = 4;
 const PROBE_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -39,7 +41,9 @@ pub struct Database {
 }
 
 impl Database {
-    /// Connects to all PostgreSQL servers of the address at once, and returns the first connection that can write. If none can, a rejection takes precedence over unreachable servers as the error.
+    /// Connects to all PostgreSQL servers of the address at once, and returns the first connection
+    /// that can write. If none can, a rejection takes precedence over unreachable servers as the
+    /// error.
     #[env::boxed]
     pub async fn connect(
         env: &Env,
@@ -74,7 +78,9 @@ impl Database {
         Err(rejection.unwrap_or_else(|| OutboxError::Unreachable(reasons.join("; "))))
     }
 
-    /// Finds the two tables that the relay needs for an outbox table: the queue of unpublished rows, and the state table with the batches in flight. They are in the relay's own schema, or in the schema of the outbox.
+    /// Finds the two tables that the relay needs for an outbox table: the queue of unpublished
+    /// rows, and the state table with the batches in flight. They are in the relay's own schema, or
+    /// in the schema of the outbox.
     pub(crate) async fn find_relay_tables(&self) -> Result<RelayTables, OutboxError> {
         let OutboxTable {
             outbox,
@@ -92,7 +98,9 @@ impl Database {
         )
         .await?;
 
-        // If both schemas have a queue, another role may have planted one of them. It could even own the outbox, if that was dropped and created again. So a queue is accepted only if it is the older one, and the only one with the outbox's owner.
+        // If both schemas have a queue, another role may have planted one of them. It could even
+        // own the outbox, if that was dropped and created again. So a queue is accepted only if it
+        // is the older one, and the only one with the outbox's owner.
         let has_same_owner = |row: &Row| row.try_get(1).unwrap_or(false);
         let queue_row = match &candidates[..] {
             [] => return Err(OutboxError::NotSetUp(format!("{outbox} has no queue"))),
@@ -103,7 +111,9 @@ impl Database {
         Ok(self.table.relay_tables(queue_row.try_get(0)?))
     }
 
-    /// Runs `work` in a transaction with a fixed search path, and commits if it succeeds. The path is set only for this transaction, because a connection pooler may give the session to another program afterwards.
+    /// Runs `work` in a transaction with a fixed search path, and commits if it succeeds. The path
+    /// is set only for this transaction, because a connection pooler may give the session to
+    /// another program afterwards.
     pub(crate) async fn transaction<T>(
         &self,
         work: impl Future<Output = Result<T, OutboxError>>,
@@ -124,14 +134,16 @@ impl Database {
         outcome.and_then(|value| Ok(end_result.map(|()| value)?))
     }
 
-    /// Fails if a connection pooler shares the PostgreSQL session with other clients, or changes it between transactions. The relay's advisory lock needs one session to itself.
+    /// Fails if a connection pooler shares the PostgreSQL session with other clients, or changes it
+    /// between transactions. The relay's advisory lock needs one session to itself.
     pub(crate) async fn require_dedicated_session(
         &self,
         env: &Env,
         address: &DatabaseAddress,
     ) -> Result<(), OutboxError> {
         let session = with_database_timeout(self.session_id()).await?;
-        // If a second connection gets the same session, a pooler shares it. That check is skipped if a role or a pool allows only one connection.
+        // If a second connection gets the same session, a pooler shares it. That check is skipped
+        // if a role or a pool allows only one connection.
         let connecting =
             env::clock::timeout(PROBE_WAIT, Database::connect(env, address, &self.table));
         let second_connection = connecting.await.and_then(Result::ok);
@@ -208,7 +220,8 @@ impl Database {
             (_, "SQL_ASCII", _) => Err(OutboxError::Invalid(
                 "the outbox needs a database with an encoding, and not SQL_ASCII".to_owned(),
             )),
-            // This counts as unreachable, and so as retriable, because a failover can make the server writable.
+            // This counts as unreachable, and so as retriable, because a failover can make the
+            // server writable.
             (.., "on") => Err(OutboxError::Unreachable(
                 "the server is read-only".to_owned(),
             )),

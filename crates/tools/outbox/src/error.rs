@@ -54,14 +54,16 @@ impl OutboxError {
 }
 
 impl From<tokio_postgres::Error> for OutboxError {
-    /// Classifies a driver error by its cause or its SQLSTATE, so that the relay knows whether to retry, and adds advice for the operator.
+    /// Classifies a driver error by its cause or its SQLSTATE, so that the relay knows whether to
+    /// retry, and adds advice for the operator.
     fn from(error: tokio_postgres::Error) -> OutboxError {
         let Some(db_error) = error.as_db_error() else {
             let cause = error.source();
             let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
             let io_error = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
             return match io_error.map(io::Error::kind) {
-                // `InvalidData` is a failed TLS handshake. The error for a wrong host name already says what to do.
+                // `InvalidData` is a failed TLS handshake. The error for a wrong host name already
+                // says what to do.
                 Some(io::ErrorKind::InvalidData) if text.contains("subjectAltName") => {
                     OutboxError::Invalid(text)
                 }
@@ -88,7 +90,8 @@ impl From<tokio_postgres::Error> for OutboxError {
             _ if *code == SqlState::LOCK_NOT_AVAILABLE => OutboxError::StatementFailed(
                 "an open transaction holds the table; nothing was changed".to_owned(),
             ),
-            // The SQLSTATE classes for an unknown database or schema, and for failed authentication.
+            // The SQLSTATE classes for an unknown database or schema, and for failed
+            // authentication.
             Some("3D" | "3F") => OutboxError::NotFound(text),
             Some("28") => OutboxError::Denied(text),
             // PgBouncer gives all its errors this code.

@@ -1,8 +1,9 @@
 //! Publishes the rows of an outbox table in PostgreSQL, as a client of the cluster.
 //!
-//! A trigger copies each new row to a queue table when its transaction commits. The relay empties that table in *rounds*: each reads
-//! some rows, sends them to the broker, and deletes them. A row is *held* if it, or an older row of its key, was refused.
-//! `docs/design/outbox.md` says why no row is missed or stored twice.
+//! A trigger copies each new row to a queue table when its transaction commits. The relay empties
+//! that table in *rounds*: each reads some rows, sends them to the broker, and deletes them. A row
+//! is *held* if it, or an older row of its key, was refused. `docs/design/outbox.md` says why no
+//! row is missed or stored twice.
 //!
 //! Deliberately absent: logical replication, and any state outside the database.
 

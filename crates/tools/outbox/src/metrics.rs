@@ -1,4 +1,5 @@
-//! Counts what a relay does, and serves that with the state of its queue in the text format of Prometheus.
+//! Counts what a relay does, and serves that with the state of its queue in the text format of
+//! Prometheus.
 //!
 //! Requests are answered one after the other, so they take at most one connection to the database.
 
@@ -55,7 +56,8 @@ pub(crate) async fn serve_metrics(
                     .status()
                     .await
             };
-            // Half of the request's time is left to respond without the queue's metrics if the database is slow.
+            // Half of the request's time is left to respond without the queue's metrics if the
+            // database is slow.
             let status = timeout(SCRAPE_WAIT / 2, status).await.and_then(Result::ok);
             *response.body_mut() = format_metrics(counters, status).into();
             response.headers_mut().insert(
@@ -81,7 +83,8 @@ pub(crate) async fn serve_metrics(
     }
 }
 
-/// Formats the outbox relay's metrics for Prometheus. Those of its queue table are left out without a `status`.
+/// Formats the outbox relay's metrics for Prometheus. Those of its queue table are left out without
+/// a `status`.
 fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
     let line = |name: &str, help: &str, value: &dyn std::fmt::Display| {
         let kind = if name.ends_with("_total") {

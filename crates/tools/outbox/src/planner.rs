@@ -1,7 +1,9 @@
-//! Decides which rows form the batches of a round, and what the broker's responses mean for them. No I/O.
+//! Decides which rows form the batches of a round, and what the broker's responses mean for them.
+//! No I/O.
 //!
-//! Invariants: a round has at most one batch for a partition. No row is sent while an older row of its key is not stored,
-//! unless both are in one batch. A sequence number gets other rows only if its first batch was surely not stored.
+//! Invariants: a round has at most one batch for a partition. No row is sent while an older row of
+//! its key is not stored, unless both are in one batch. A sequence number gets other rows only if
+//! its first batch was surely not stored.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,9 +18,11 @@ use crate::limits::{ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX};
 
 /// The suffix of the error of a row that may be stored already, so that a retry could duplicate it.
 pub(crate) const MAYBE_STORED_SUFFIX: &str = "an earlier attempt may have stored it";
-/// The suffix of the error of a row that the relay retries by itself, because only its topic is at fault.
+/// The suffix of the error of a row that the relay retries by itself, because only its topic is at
+/// fault.
 pub(crate) const AUTO_RETRY_SUFFIX: &str = "the relay tries again by itself";
-/// The suffix of the error of a row whose topic exists but rejects records, so that the row cannot have a wrong topic name. Such a row counts as waiting, and not as refused.
+/// The suffix of the error of a row whose topic exists but rejects records, so that the row cannot
+/// have a wrong topic name. Such a row counts as waiting, and not as refused.
 pub(crate) const WAITING_SUFFIX: &str = "the row waits, and the relay tries again by itself";
 /// So many consecutive rows without a key share a partition.
 const KEYLESS_ROWS_PER_PARTITION: i64 = 100;
@@ -53,7 +57,8 @@ pub(crate) struct PlannedBatch {
     pub sequence: i32,
     /// The numbers of its rows, in order.
     pub rows: Vec<i64>,
-    /// When the newest of its rows was created. This tells them from the rows that get the same numbers in a recreated queue.
+    /// When the newest of its rows was created. This tells them from the rows that get the same
+    /// numbers in a recreated queue.
     pub newest: Duration,
 }
 
@@ -73,7 +78,8 @@ pub(crate) enum SendOutcome {
     StaleProducer,
     /// The broker has rejected the whole batch, for a reason that applies to every row.
     AllRejected(String),
-    /// The broker has rejected some rows. `record_errors` has their indexes in the batch, and is empty if it does not say which.
+    /// The broker has rejected some rows. `record_errors` has their indexes in the batch, and is
+    /// empty if it does not say which.
     RecordsRejected {
         reason: String,
         record_errors: Vec<(usize, String)>,
@@ -84,11 +90,13 @@ pub(crate) enum SendOutcome {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueueUpdate {
     pub published_rows: Vec<i64>,
-    /// The rows to put on hold, by number. A rejected row has its reason. A row that only follows a rejected one of its key has none.
+    /// The rows to put on hold, by number. A rejected row has its reason. A row that only follows a
+    /// rejected one of its key has none.
     pub rows_on_hold: Vec<(i64, Option<String>)>,
     /// The batches whose outcome is unknown. They stay in the database's list.
     pub unresolved_batches: Vec<PlannedBatch>,
-    /// The topics that have rejected some rows. The next rounds leave them out, so that they cannot fill every round.
+    /// The topics that have rejected some rows. The next rounds leave them out, so that they cannot
+    /// fill every round.
     pub rejecting_topics: Vec<Arc<str>>,
 }
 
@@ -117,7 +125,8 @@ impl PlannedBatch {
         (self.topic.clone(), self.partition)
     }
 
-    /// Whether a log with this last sequence number may have the batch. The numbers have 31 bits, and wrap.
+    /// Whether a log with this last sequence number may have the batch. The numbers have 31 bits,
+    /// and wrap.
     pub(crate) fn is_covered_by_sequence(&self, last_sequence: i32) -> bool {
         last_sequence.wrapping_sub(self.sequence) & i32::MAX <= i32::MAX / 2
     }
@@ -136,9 +145,11 @@ impl BatchPlanner {
         self.producer
     }
 
-    /// Groups the outbox `rows` into at most one batch for each partition, with the idempotent producer's next sequence numbers. `topics` must have the topic of every row.
+    /// Groups the outbox `rows` into at most one batch for each partition, with the idempotent
+    /// producer's next sequence numbers. `topics` must have the topic of every row.
     ///
-    /// Also returns the rows to put on hold without sending them: those that are too large, have no usable topic, or follow a row of their key that is on hold.
+    /// Also returns the rows to put on hold without sending them: those that are too large, have no
+    /// usable topic, or follow a row of their key that is on hold.
     pub(crate) fn plan(
         &mut self,
         producer: (ProducerId, ProducerEpoch),
@@ -155,7 +166,8 @@ impl BatchPlanner {
         let mut batches = BTreeMap::<PartitionKey, (PlannedBatch, i64)>::new();
         for row in rows {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
-            // An error puts the row on hold. It has no reason if the row only follows another one on hold.
+            // An error puts the row on hold. It has no reason if the row only follows another one
+            // on hold.
             let topic = match &topics[&*row.topic] {
                 _ if row.is_blocked || key.is_some_and(|key| blocked_keys.contains(&key)) => {
                     Err(None)
@@ -220,9 +232,12 @@ impl BatchPlanner {
         )
     }
 
-    /// Applies the broker's response to one batch of outbox rows. Adds the rows to `update` as published or as on hold (not sent until released). After a success, advances the idempotent producer's sequence number.
+    /// Applies the broker's response to one batch of outbox rows. Adds the rows to `update` as
+    /// published or as on hold (not sent until released). After a success, advances the idempotent
+    /// producer's sequence number.
     ///
-    /// If the broker rejects records without saying which, halves the partition's batch size, to isolate the bad row in later batches.
+    /// If the broker rejects records without saying which, halves the partition's batch size, to
+    /// isolate the bad row in later batches.
     pub(crate) fn record_outcome(
         &mut self,
         batch: &PlannedBatch,
@@ -232,7 +247,9 @@ impl BatchPlanner {
     ) {
         let topic_partition = batch.topic_partition();
         let last_row_number = batch.rows.last().copied().unwrap_or(0);
-        // An earlier attempt of this batch may still arrive. The broker would then drop the next batch, which has the same sequence number, as a duplicate. So switch to a new producer id.
+        // An earlier attempt of this batch may still arrive. The broker would then drop the next
+        // batch, which has the same sequence number, as a duplicate. So switch to a new producer
+        // id.
         if attempt == Attempt::Resend && !matches!(outcome, SendOutcome::Stored) {
             self.producer = None;
         }

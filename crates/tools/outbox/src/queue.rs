@@ -1,7 +1,8 @@
 //! The SQL statements of the active relay.
 //!
-//! Each change is one statement, which takes effect only if the version in the round table is the one that this relay has left there.
-//! So safety does not depend on the lock, which only keeps relays from disturbing each other.
+//! Each change is one statement, which takes effect only if the version in the round table is the
+//! one that this relay has left there. So safety does not depend on the lock, which only keeps
+//! relays from disturbing each other.
 
 use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -33,7 +34,9 @@ pub(crate) struct OutboxQueue<'a> {
 }
 
 impl Database {
-    /// Configures the PostgreSQL session for the outbox relay, and returns the relay's tables. Creates the single row of the state table if it is missing. Fails if a table is missing, or the relay lacks a privilege.
+    /// Configures the PostgreSQL session for the outbox relay, and returns the relay's tables.
+    /// Creates the single row of the state table if it is missing. Fails if a table is missing, or
+    /// the relay lacks a privilege.
     pub(crate) async fn prepare_relay(&self) -> Result<RelayTables, OutboxError> {
         let tables = self.transaction(self.find_relay_tables()).await?;
         let RelayTables {
@@ -41,7 +44,9 @@ impl Database {
             state: state_table,
         } = &tables;
         let idle_timeout_ms = SILENCE_MAX.as_millis();
-        // The queue is empty most of the time, so its statistics would favour sequential scans. The `enable_` settings force index scans. The idle timeout frees the lock of a relay that hangs. The statements with `WHERE false` only test the privileges.
+        // The queue is empty most of the time, so its statistics would favour sequential scans. The
+        // `enable_` settings force index scans. The idle timeout frees the lock of a relay that
+        // hangs. The statements with `WHERE false` only test the privileges.
         let sql = format!(
             "SET {SEARCH_PATH}; SET idle_session_timeout = {idle_timeout_ms}; SET tcp_user_timeout = {idle_timeout_ms}; SET jit = off;
             SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off;
@@ -53,7 +58,8 @@ impl Database {
         );
         with_database_timeout(self.client.batch_execute(&sql)).await?;
 
-        // The row is missing after a restore of a schema-only dump. Its version fences other relays, so it starts from the clock, where no earlier relay has been.
+        // The row is missing after a restore of a schema-only dump. Its version fences other
+        // relays, so it starts from the clock, where no earlier relay has been.
         if with_database_timeout(
             self.client
                 .query_opt(&format!("SELECT FROM {state_table}"), &[]),
@@ -76,7 +82,8 @@ impl Database {
         Ok(tables)
     }
 
-    /// Tries to take the advisory lock of the active relay, and returns whether it has succeeded. The session holds it until it ends.
+    /// Tries to take the advisory lock of the active relay, and returns whether it has succeeded.
+    /// The session holds it until it ends.
     pub(crate) async fn try_lock(&self, tables: &RelayTables) -> Result<bool, OutboxError> {
         let sql = "SELECT pg_try_advisory_lock($1, $2::text::regclass::oid::int)";
         let row = with_database_timeout(self.client.query_one(sql, &[&LOCK_CLASS, &tables.state]))
@@ -88,7 +95,9 @@ impl Database {
 const ROW_SIZE_SQL: &str =
     "coalesce(octet_length(payload), 0)::bigint + octet_length(concat(id, id, key, type))";
 
-/// Returns the SQL column list with which the relay reads a row of its `queue` table. The payload of an oversized row is not read. Allows for a queue from release 0.4, which has no column for binary keys.
+/// Returns the SQL column list with which the relay reads a row of its `queue` table. The payload
+/// of an oversized row is not read. Allows for a queue from release 0.4, which has no column for
+/// binary keys.
 async fn select_columns(database: &Database, queue: &str) -> Result<String, OutboxError> {
     let sql =
         "SELECT FROM pg_attribute WHERE attrelid = $1::text::regclass AND attname = 'binary_key'";
@@ -102,8 +111,8 @@ async fn select_columns(database: &Database, queue: &str) -> Result<String, Outb
     ))
 }
 
-/// The SQL condition for the waiting rows whose numbers are in the parameter `array`. It avoids `= ANY`, with which PostgreSQL scans
-/// the whole queue if that was empty at its last analysis.
+/// The SQL condition for the waiting rows whose numbers are in the parameter `array`. It avoids
+/// `= ANY`, with which PostgreSQL scans the whole queue if that was empty at its last analysis.
 fn row_number_condition(array: &str) -> String {
     let from_array = format!("FROM unnest({array}::bigint[]) n");
     format!(
@@ -111,7 +120,9 @@ fn row_number_condition(array: &str) -> String {
     )
 }
 
-/// Converts a result row of the relay's queue table. It must have the columns of [`select_columns`], followed by a flag that says whether an older row with the same key is on hold.
+/// Converts a result row of the relay's queue table. It must have the columns of
+/// [`select_columns`], followed by a flag that says whether an older row with the same key is on
+/// hold.
 fn parse_row(row: &tokio_postgres::Row) -> Result<QueuedRow, tokio_postgres::Error> {
     Ok(QueuedRow {
         row_number: row.try_get(0)?,
@@ -134,7 +145,8 @@ fn batches_to_json(batches: &[PlannedBatch]) -> Result<String, OutboxError> {
 }
 
 impl<'a> OutboxQueue<'a> {
-    /// Makes this relay the one that publishes the outbox: bumps the version in the state table, which fences the previous relay, and prepares the statements on the queue table.
+    /// Makes this relay the one that publishes the outbox: bumps the version in the state table,
+    /// which fences the previous relay, and prepares the statements on the queue table.
     ///
     /// Also returns the batches that the previous relay may have sent.
     pub(crate) async fn take_over(
@@ -152,7 +164,8 @@ impl<'a> OutboxQueue<'a> {
         let state_row =
             state_row.ok_or_else(|| OutboxError::NotSetUp(format!("{state_table} is empty")))?;
 
-        // The columns are read after the takeover, so that an `init` which adds a column later fences this relay.
+        // The columns are read after the takeover, so that an `init` which adds a column later
+        // fences this relay.
         let columns = select_columns(database, queue).await?;
         let read_statement = format!(
             "SELECT {columns}, (
@@ -170,8 +183,9 @@ impl<'a> OutboxQueue<'a> {
         );
         let is_published = row_number_condition("$2");
         let is_rejected = row_number_condition("$3");
-        // This statement commits asynchronously, and saving the next batches syncs it too. If a crash loses it before, the broker recognizes the resent batches as duplicates.
-        // A published row that still has its error was a retry, so its topic accepts records again.
+        // This statement commits asynchronously, and saving the next batches syncs it too. If a
+        // crash loses it before, the broker recognizes the resent batches as duplicates. A
+        // published row that still has its error was a retry, so its topic accepts records again.
         let update_statement = format!(
             "WITH own AS (
                 UPDATE {state_table} SET version = version + 1, batches = $5 WHERE version = $1 RETURNING 1
@@ -217,9 +231,11 @@ impl<'a> OutboxQueue<'a> {
         ))
     }
 
-    /// Reads the oldest unpublished rows of the outbox's queue table, in order. Leaves out rows on hold, and those of `excluded_topics`.
+    /// Reads the oldest unpublished rows of the outbox's queue table, in order. Leaves out rows on
+    /// hold, and those of `excluded_topics`.
     ///
-    /// It always reads from the start of the table, so a row whose transaction commits late is never skipped.
+    /// It always reads from the start of the table, so a row whose transaction commits late is
+    /// never skipped.
     pub(crate) async fn read_pending(
         &self,
         excluded_topics: &[&str],
@@ -253,7 +269,9 @@ impl<'a> OutboxQueue<'a> {
         Ok(rows.iter().map(parse_row).collect::<Result<_, _>>()?)
     }
 
-    /// Finds the outbox rows that are on hold only because their topic was missing or rejected all records. Returns the number of the oldest such row by topic name. The topics are a random sample, so that each gets retried even if there are many.
+    /// Finds the outbox rows that are on hold only because their topic was missing or rejected all
+    /// records. Returns the number of the oldest such row by topic name. The topics are a random
+    /// sample, so that each gets retried even if there are many.
     pub(crate) async fn oldest_retriable_rows(&self) -> Result<HashMap<String, i64>, OutboxError> {
         let sql = format!(
             "SELECT topic, min(number) FROM {} WHERE is_held AND error LIKE '%{AUTO_RETRY_SUFFIX}' AND topic IS NOT NULL
@@ -266,9 +284,11 @@ impl<'a> OutboxQueue<'a> {
             .collect()
     }
 
-    /// Takes these rows of the outbox's queue table off hold, so that the relay sends them again. Fails if another relay has fenced this one.
+    /// Takes these rows of the outbox's queue table off hold, so that the relay sends them again.
+    /// Fails if another relay has fenced this one.
     ///
-    /// Each row keeps its error text. That marks it as a retry: once it is published, the other rows of its topic are released too.
+    /// Each row keeps its error text. That marks it as a retry: once it is published, the other
+    /// rows of its topic are released too.
     pub(crate) async fn release_rows(&mut self, row_numbers: &[i64]) -> Result<(), OutboxError> {
         let RelayTables {
             queue,
@@ -290,7 +310,9 @@ impl<'a> OutboxQueue<'a> {
         self.advance_version(changed_rows)
     }
 
-    /// Stores the planned batches (their rows, producer ids and sequence numbers) in the database, before they are sent. After a crash, another relay can then resend them unchanged, and the broker drops duplicates. Fails if another relay has fenced this one.
+    /// Stores the planned batches (their rows, producer ids and sequence numbers) in the database,
+    /// before they are sent. After a crash, another relay can then resend them unchanged, and the
+    /// broker drops duplicates. Fails if another relay has fenced this one.
     pub(crate) async fn save_batches(
         &mut self,
         batches: &[PlannedBatch],
@@ -305,7 +327,9 @@ impl<'a> OutboxQueue<'a> {
         self.advance_version(changed)
     }
 
-    /// Records the result of sending some batches in the queue table: deletes the published rows, puts the rejected ones on hold, and retains the batches whose outcome is unknown. Fails if another relay has fenced this one.
+    /// Records the result of sending some batches in the queue table: deletes the published rows,
+    /// puts the rejected ones on hold, and retains the batches whose outcome is unknown. Fails if
+    /// another relay has fenced this one.
     pub(crate) async fn apply_update(&mut self, update: &QueueUpdate) -> Result<(), OutboxError> {
         // PostgreSQL's text cannot hold a NUL.
         let (rows_on_hold, reasons): (Vec<i64>, Vec<Option<String>>) = update
@@ -329,7 +353,9 @@ impl<'a> OutboxQueue<'a> {
         self.advance_version(changed_rows)
     }
 
-    /// Follows the fencing version in the state table, which each of the relay's statements increments. `changed` is the statement's row count. It is 0 if the version did not match, because another program has fenced this relay.
+    /// Follows the fencing version in the state table, which each of the relay's statements
+    /// increments. `changed` is the statement's row count. It is 0 if the version did not match,
+    /// because another program has fenced this relay.
     fn advance_version(&mut self, changed: u64) -> Result<(), OutboxError> {
         self.version += 1;
         if changed == 1 {

@@ -1,7 +1,8 @@
 //! Runs the relay: connects, waits for the lock of the active relay, and publishes in rounds.
 //!
-//! A round has three steps: it stores its batches in the database, sends them, and deletes their rows. The relay treats every
-//! failure as a crash and drops its connections. The next relay that works sends the stored batches again.
+//! A round has three steps: it stores its batches in the database, sends them, and deletes their
+//! rows. The relay treats every failure as a crash and drops its connections. The next relay that
+//! works sends the stored batches again.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -31,13 +32,15 @@ struct Relay<'a> {
     options: &'a Options,
     counters: RelayCounters,
     is_stopping: Cell<bool>,
-    /// Whether the database and the broker have both accepted the relay once. From then on it retries every error.
+    /// Whether the database and the broker have both accepted the relay once. From then on it
+    /// retries every error.
     has_started: Cell<bool>,
     /// The failures since the last round that went well.
     consecutive_failures: Cell<u32>,
 }
 
-/// Runs the outbox relay, which publishes the table's rows to the broker, until `stop` resolves. Fails only at the start, and only with an error that an operator has to fix.
+/// Runs the outbox relay, which publishes the table's rows to the broker, until `stop` resolves.
+/// Fails only at the start, and only with an error that an operator has to fix.
 #[env::boxed(?Send)]
 pub async fn run(
     env: &Env,
@@ -65,9 +68,11 @@ pub async fn run(
 }
 
 impl Relay<'_> {
-    /// Runs the outbox relay until it is stopped. After a failure, it reconnects with a growing pause.
+    /// Runs the outbox relay until it is stopped. After a failure, it reconnects with a growing
+    /// pause.
     ///
-    /// A permanent error is returned only if the relay has never connected to both the database and the broker. After that, it retries every error.
+    /// A permanent error is returned only if the relay has never connected to both the database and
+    /// the broker. After that, it retries every error.
     async fn run_with_retries(&self) -> Result<(), OutboxError> {
         let mut last_error = String::new();
         while !self.is_stopping.get() {
@@ -104,7 +109,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Connects to the database and the broker, stands by until it has the advisory lock of the active relay, and then publishes the outbox until it stops or fails.
+    /// Connects to the database and the broker, stands by until it has the advisory lock of the
+    /// active relay, and then publishes the outbox until it stops or fails.
     async fn run_session(&self) -> Result<(), OutboxError> {
         let Options {
             address,
@@ -152,7 +158,9 @@ impl Relay<'_> {
         }
     }
 
-    /// Takes over the outbox's queue table, and resends the batches that the previous relay may have sent. Then loops until the relay stops: reads rows, stores their batches in the database, sends them, and deletes the rows.
+    /// Takes over the outbox's queue table, and resends the batches that the previous relay may
+    /// have sent. Then loops until the relay stops: reads rows, stores their batches in the
+    /// database, sends them, and deletes the rows.
     async fn publish_loop(
         &self,
         database: &Database,
@@ -189,7 +197,8 @@ impl Relay<'_> {
                 .await?;
         }
 
-        // Topics that have just rejected rows are left out of the next read, so that they cannot starve the others.
+        // Topics that have just rejected rows are left out of the next read, so that they cannot
+        // starve the others.
         let mut rejecting_topics = Vec::<Arc<str>>::new();
         while !self.is_stopping.get() {
             publisher.retry_topics().await?;
@@ -241,9 +250,11 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    /// Retries the topics whose outbox rows are on hold because the topic was missing or rejected all records. Does nothing before `next_retry`.
+    /// Retries the topics whose outbox rows are on hold because the topic was missing or rejected
+    /// all records. Does nothing before `next_retry`.
     ///
-    /// For each such topic that can be looked up now, releases its oldest row as a probe. If that row is published, the others follow.
+    /// For each such topic that can be looked up now, releases its oldest row as a probe. If that
+    /// row is published, the others follow.
     async fn retry_topics(&mut self) -> Result<(), OutboxError> {
         if !self.next_retry.is_some_and(Deadline::has_passed) {
             return Ok(());
@@ -251,7 +262,8 @@ impl Publisher<'_> {
 
         let query_start = Deadline::after(Duration::ZERO);
         let oldest_rows = self.queue.oldest_retriable_rows().await?;
-        // That query reads all rows on hold. Pausing 20 times as long as it took keeps its load on the database near 5%.
+        // That query reads all rows on hold. Pausing 20 times as long as it took keeps its load on
+        // the database near 5%.
         let pause = RETRY_PAUSE.max(query_start.elapsed() * 20);
 
         let topics = self
@@ -269,7 +281,9 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    /// Sends batches of outbox rows concurrently, and records in the queue table which rows are published and which go on hold. Logs the latter, and schedules a retry if their topic is at fault.
+    /// Sends batches of outbox rows concurrently, and records in the queue table which rows are
+    /// published and which go on hold. Logs the latter, and schedules a retry if their topic is at
+    /// fault.
     ///
     /// Returns the update that it has applied, or the error of a batch whose outcome is unknown.
     async fn send_batches(
@@ -338,7 +352,9 @@ impl Publisher<'_> {
     }
 }
 
-/// Queries the database at intervals, which keeps the relay's session from timing out. Warns while the outbox lacks the trigger that copies new rows to the relay's queue table. Fails with `Fenced` if the outbox now has another queue table.
+/// Queries the database at intervals, which keeps the relay's session from timing out. Warns while
+/// the outbox lacks the trigger that copies new rows to the relay's queue table. Fails with
+/// `Fenced` if the outbox now has another queue table.
 async fn heartbeat(database: &Database, tables: &RelayTables) -> Result<Infallible, OutboxError> {
     let mut next_warning_at = Deadline::after(Duration::ZERO);
     loop {

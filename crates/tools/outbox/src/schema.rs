@@ -18,7 +18,8 @@ pub struct OutboxTable {
     /// The quoted name of the table into which programs insert, with its schema.
     pub outbox: String,
     pub(crate) name: String,
-    /// The schema of the outbox. Release 0.4 has the relay's tables there, and so does an owner who may create no schema.
+    /// The schema of the outbox. Release 0.4 has the relay's tables there, and so does an owner who
+    /// may create no schema.
     pub(crate) schema: String,
     /// The schema of the relay's tables, which migration tools do not look at.
     pub(crate) relay_schema: String,
@@ -33,7 +34,8 @@ pub(crate) struct RelayTables {
     pub(crate) state: String,
 }
 
-/// Rejects a name that PostgreSQL would truncate, or that could end one of the dollar quotes in the setup SQL, which all begin with `$walser`.
+/// Rejects a name that PostgreSQL would truncate, or that could end one of the dollar quotes in the
+/// setup SQL, which all begin with `$walser`.
 pub(crate) fn check_name(name: &str, bytes_max: usize) -> Result<(), OutboxError> {
     if name.is_empty() || name.len() > bytes_max || name.contains('\0') || name.contains("$walser")
     {
@@ -49,7 +51,8 @@ pub(crate) fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Quotes an SQL string literal, so that it is right with any value of `standard_conforming_strings`.
+/// Quotes an SQL string literal, so that it is right with any value of
+/// `standard_conforming_strings`.
 pub(crate) fn quote_literal(text: &str) -> String {
     let prefix = if text.contains('\\') { "E" } else { "" };
     format!(
@@ -59,7 +62,8 @@ pub(crate) fn quote_literal(text: &str) -> String {
 }
 
 impl OutboxTable {
-    /// Checks the names of an outbox and its schema, and derives the name of the relay's schema. Names are case-sensitive.
+    /// Checks the names of an outbox and its schema, and derives the name of the relay's schema.
+    /// Names are case-sensitive.
     pub fn new(schema: &str, table: &str) -> Result<OutboxTable, OutboxError> {
         if table.contains('.') {
             return Err(OutboxError::Invalid(
@@ -67,7 +71,8 @@ impl OutboxTable {
             ));
         }
         check_name(schema, NAME_BYTES_MAX)?;
-        // The relay's tables are named after the outbox, so its name must leave space for the longest suffix.
+        // The relay's tables are named after the outbox, so its name must leave space for the
+        // longest suffix.
         check_name(table, NAME_BYTES_MAX - STATE_TABLE_SUFFIX.len())?;
 
         let base_name = if schema == "public" {

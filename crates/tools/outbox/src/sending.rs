@@ -24,7 +24,8 @@ pub(crate) struct BatchSender<'a> {
     missing_topics: HashSet<String>,
 }
 
-/// Whether the broker has permanently rejected a request about one topic. Retrying that for ever would block all other topics.
+/// Whether the broker has permanently rejected a request about one topic. Retrying that for ever
+/// would block all other topics.
 fn is_permanent_rejection(error: &ClientError) -> bool {
     let ClientError::Broker { api, code, .. } = error else {
         return false;
@@ -41,7 +42,8 @@ fn is_record_error(error: &ClientError) -> bool {
     )
 }
 
-/// The error text for all rows of a topic that the broker rejects. Its suffix says whether the relay retries: always, unless the topic's name is invalid.
+/// The error text for all rows of a topic that the broker rejects. Its suffix says whether the
+/// relay retries: always, unless the topic's name is invalid.
 fn topic_error_text(error: &ClientError) -> String {
     match error.code() {
         Some(ErrorCode::InvalidTopicException) => error.to_string(),
@@ -66,9 +68,11 @@ impl<'a> BatchSender<'a> {
         }
     }
 
-    /// Looks up or creates topics, by their `names` without the relay's topic prefix. Each result is the topic, or the reason why its outbox rows cannot be sent.
+    /// Looks up or creates topics, by their `names` without the relay's topic prefix. Each result
+    /// is the topic, or the reason why its outbox rows cannot be sent.
     ///
-    /// Remembers the topics that stay missing, because trying to create them again would delay every batch.
+    /// Remembers the topics that stay missing, because trying to create them again would delay
+    /// every batch.
     pub(crate) async fn resolve_topics<'n>(
         &mut self,
         names: HashSet<&'n str>,
@@ -80,7 +84,8 @@ impl<'a> BatchSender<'a> {
             .zip(lookups.into_iter().collect::<Result<Vec<_>, _>>()?)
             .collect();
 
-        // The reason for a missing topic ends with `AUTO_RETRY_SUFFIX`. So does `WAITING_SUFFIX`, which marks an existing topic that rejects records.
+        // The reason for a missing topic ends with `AUTO_RETRY_SUFFIX`. So does `WAITING_SUFFIX`,
+        // which marks an existing topic that rejects records.
         let is_missing = |reason: &String| {
             reason.ends_with(AUTO_RETRY_SUFFIX) && !reason.ends_with(WAITING_SUFFIX)
         };
@@ -93,9 +98,11 @@ impl<'a> BatchSender<'a> {
         Ok(topics)
     }
 
-    /// Looks up the topic whose name is the relay's topic prefix followed by `suffix`. Creates a missing topic, unless that has failed before.
+    /// Looks up the topic whose name is the relay's topic prefix followed by `suffix`. Creates a
+    /// missing topic, unless that has failed before.
     ///
-    /// The inner error is a permanent problem, and says why the topic's outbox rows cannot be sent. The outer error is a failure of the request.
+    /// The inner error is a permanent problem, and says why the topic's outbox rows cannot be sent.
+    /// The outer error is a failure of the request.
     async fn resolve_topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
         let name = format!("{}{suffix}", self.topic_prefix);
         let result = match name.len() {
@@ -118,7 +125,9 @@ impl<'a> BatchSender<'a> {
         }
     }
 
-    /// Produces a batch of outbox rows, retries transient failures, and classifies the result. Also returns whether the last attempt was a resend, so that an earlier one may have stored the batch. An error means that the outcome is unknown.
+    /// Produces a batch of outbox rows, retries transient failures, and classifies the result. Also
+    /// returns whether the last attempt was a resend, so that an earlier one may have stored the
+    /// batch. An error means that the outcome is unknown.
     pub(crate) async fn send(
         &self,
         batch: &PlannedBatch,
@@ -181,9 +190,12 @@ impl<'a> BatchSender<'a> {
         Ok((outcome, attempt))
     }
 
-    /// Whether an earlier attempt may have stored a batch that the broker now rejects. A broker checks permissions and records before it looks for a duplicate, so the rejection does not rule that out.
+    /// Whether an earlier attempt may have stored a batch that the broker now rejects. A broker
+    /// checks permissions and records before it looks for a duplicate, so the rejection does not
+    /// rule that out.
     ///
-    /// Compares the batch with the producer's last stored sequence number. Returns true if the broker will not tell that number.
+    /// Compares the batch with the producer's last stored sequence number. Returns true if the
+    /// broker will not tell that number.
     async fn may_be_stored(
         &self,
         batch: &PlannedBatch,
@@ -202,7 +214,8 @@ impl<'a> BatchSender<'a> {
     }
 }
 
-/// Builds the Kafka record batch for the outbox rows of `batch`. `rows` are sorted by number, and include those of the batch.
+/// Builds the Kafka record batch for the outbox rows of `batch`. `rows` are sorted by number, and
+/// include those of the batch.
 fn encode_batch(
     batch: &PlannedBatch,
     rows: &[QueuedRow],

@@ -1,4 +1,5 @@
-//! Sets an outbox up. The SQL is in `setup/`, and is one statement, so that any migration tool can run it.
+//! Sets an outbox up. The SQL is in `setup/`, and is one statement, so that any migration tool can
+//! run it.
 
 use crate::database::Database;
 use crate::error::OutboxError;
@@ -48,7 +49,8 @@ pub struct InstalledOutbox {
 }
 
 impl OutboxTable {
-    /// Builds the SQL that installs an outbox: it creates the missing tables, and replaces the trigger that copies new rows to the relay's queue table.
+    /// Builds the SQL that installs an outbox: it creates the missing tables, and replaces the
+    /// trigger that copies new rows to the relay's queue table.
     pub fn setup_sql(&self, setup: &Setup) -> Result<String, OutboxError> {
         let Columns {
             id,
@@ -134,7 +136,8 @@ impl Database {
         self.transaction(self.inspect_setup(setup)).await
     }
 
-    /// Inspects an outbox table that was just set up. Returns the name of its queue table, and warnings for the operator.
+    /// Inspects an outbox table that was just set up. Returns the name of its queue table, and
+    /// warnings for the operator.
     async fn inspect_setup(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
         let OutboxTable {
             outbox,

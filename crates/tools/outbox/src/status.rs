@@ -36,7 +36,8 @@ pub struct RejectedRow {
 impl Database {
     /// Whether the trigger that copies new outbox rows to the relay's queue table works.
     ///
-    /// It must be enabled for all sessions (`ALWAYS`), on the outbox and on all its partitions. Its function must use the present names of the columns. No table may inherit from the outbox.
+    /// It must be enabled for all sessions (`ALWAYS`), on the outbox and on all its partitions. Its
+    /// function must use the present names of the columns. No table may inherit from the outbox.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
         // `pg_partition_tree` would lock each partition.
         let sql = r#"WITH RECURSIVE tree (relid) AS (
@@ -61,9 +62,12 @@ impl Database {
         self.transaction(self.count_rows()).await
     }
 
-    /// Computes the status of an outbox from its queue table. It counts, up to a limit, the rows that wait to be published, that the broker has rejected, and that are blocked behind a rejected row of their key.
+    /// Computes the status of an outbox from its queue table. It counts, up to a limit, the rows
+    /// that wait to be published, that the broker has rejected, and that are blocked behind a
+    /// rejected row of their key.
     ///
-    /// It also finds the age of the oldest waiting row, whether a relay holds the lock, and whether the trigger works.
+    /// It also finds the age of the oldest waiting row, whether a relay holds the lock, and whether
+    /// the trigger works.
     async fn count_rows(&self) -> Result<Status, OutboxError> {
         let RelayTables {
             queue,
@@ -122,7 +126,8 @@ impl Database {
         .await
     }
 
-    /// Fences the active relay, so that it drops the rows that it has read, in which some keys still count as on hold. Returns the name of the queue table.
+    /// Fences the active relay, so that it drops the rows that it has read, in which some keys
+    /// still count as on hold. Returns the name of the queue table.
     async fn fence_relay(&self) -> Result<String, OutboxError> {
         let RelayTables {
             queue,
@@ -134,7 +139,9 @@ impl Database {
         Ok(queue)
     }
 
-    /// Takes the outbox's rejected and blocked rows off hold for another attempt, and returns their count. Rows that the broker may have stored already stay on hold, unless `include_maybe_stored` is set.
+    /// Takes the outbox's rejected and blocked rows off hold for another attempt, and returns their
+    /// count. Rows that the broker may have stored already stay on hold, unless
+    /// `include_maybe_stored` is set.
     #[env::boxed]
     pub async fn retry(&self, include_maybe_stored: bool) -> Result<u64, OutboxError> {
         self.transaction(async {
@@ -147,7 +154,8 @@ impl Database {
         .await
     }
 
-    /// Deletes rejected rows from the outbox's queue table, and releases the rows that were blocked behind them. It deletes all of `row_numbers` or none.
+    /// Deletes rejected rows from the outbox's queue table, and releases the rows that were blocked
+    /// behind them. It deletes all of `row_numbers` or none.
     #[env::boxed]
     pub async fn discard(&self, row_numbers: &[i64]) -> Result<(), OutboxError> {
         self.transaction(async {
@@ -163,7 +171,8 @@ impl Database {
                 )));
             }
 
-            // Rows on hold without an error were only blocked. Release them all; the relay blocks again those that still follow a rejected row.
+            // Rows on hold without an error were only blocked. Release them all; the relay blocks
+            // again those that still follow a rejected row.
             let sql = format!("UPDATE {queue} SET is_held = false WHERE is_held AND error IS NULL");
             Ok(self.client.batch_execute(&sql).await?)
         })

@@ -74,8 +74,8 @@ impl From<ClientError> for RegistryClientError {
     }
 }
 
-/// Whether the registry says that a subject, version, schema or setting does not exist. A plain 404 does not count: it comes from a
-/// wrong URL.
+/// Whether the registry says that a subject, version, schema or setting does not exist. A plain 404
+/// does not count: it comes from a wrong URL.
 pub(crate) fn is_missing(error: &SchemaRegistryError) -> bool {
     [
         RegistryErrorCode::NO_SUBJECT,

@@ -1,4 +1,5 @@
-//! Copies a registry: [`read_registry`] reads it, a [`ImportPlan`] says what the target lacks, and [`execute_plan`] writes that.
+//! Copies a registry: [`read_registry`] reads it, a [`ImportPlan`] says what the target lacks, and
+//! [`execute_plan`] writes that.
 //!
 //! A subject is in the mode IMPORT from its first change until [`restore_modes`].
 
@@ -16,7 +17,8 @@ use crate::server::RegistryClient;
 /// The texts of all versions are in memory.
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
-/// Reads the versions and settings of all subjects of the `source` registry, except those in `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
+/// Reads the versions and settings of all subjects of the `source` registry, except those in
+/// `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
 pub async fn read_registry(
     source: &RegistryClient,
     skip: &[String],
@@ -38,7 +40,8 @@ pub async fn read_registry(
     let mut total_bytes = 0;
     let mut max_id = 0;
 
-    // A subject that starts with `:.` is in a schema context, which has separate ids. So a skipped one does not count for the highest id.
+    // A subject that starts with `:.` is in a schema context, which has separate ids. So a skipped
+    // one does not count for the highest id.
     for subject in subjects
         .into_iter()
         .filter(|subject| !(skip.contains(subject) && subject.starts_with(":.")))
@@ -76,7 +79,8 @@ pub async fn read_registry(
     Ok((contents, max_id))
 }
 
-/// Reads the settings of a subject, or of the registry for `None`. Adds the names of those that Walser does not support to `unsupported`.
+/// Reads the settings of a subject, or of the registry for `None`. Adds the names of those that
+/// Walser does not support to `unsupported`.
 async fn read_config(
     source: &RegistryClient,
     subject: Option<&str>,
@@ -101,7 +105,9 @@ async fn read_config(
     })
 }
 
-/// Applies the steps of an import plan to the `target` registry. Each subject is put into the mode IMPORT first. It is added to `importing` before that, so that [`restore_modes`] can undo it after a failure.
+/// Applies the steps of an import plan to the `target` registry. Each subject is put into the mode
+/// IMPORT first. It is added to `importing` before that, so that [`restore_modes`] can undo it
+/// after a failure.
 pub async fn execute_plan(
     plan: &ImportPlan<'_>,
     target: &RegistryClient,
@@ -135,7 +141,8 @@ pub async fn execute_plan(
     Ok(())
 }
 
-/// Applies one step of an import to the `target` registry. Fails if the target gives a registered version another number or id.
+/// Applies one step of an import to the `target` registry. Fails if the target gives a registered
+/// version another number or id.
 async fn apply_step(
     step: &ImportStep<'_>,
     target: &RegistryClient,
@@ -188,7 +195,8 @@ async fn apply_step(
     target.get::<Value>(call).await.map(drop)
 }
 
-/// Takes the subjects in `importing` out of the mode IMPORT, and gives them the modes that they had before.
+/// Takes the subjects in `importing` out of the mode IMPORT, and gives them the modes that they had
+/// before.
 pub async fn restore_modes(
     plan: &ImportPlan<'_>,
     target: &RegistryClient,

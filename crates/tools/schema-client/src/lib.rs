@@ -1,6 +1,7 @@
 //! A client of any schema registry: that of a Walser cluster, or one with Confluent's REST API.
 //!
-//! A [`RegistryClient`] takes calls. [`import`] copies one registry into another, for the command line and for mirrors.
+//! A [`RegistryClient`] takes calls. [`import`] copies one registry into another, for the command
+//! line and for mirrors.
 
 mod failure;
 pub mod import;

@@ -32,7 +32,8 @@ impl BrokerTransport {
         }
     }
 
-    /// Sends a schema registry call to any node. `None` if the broker has no registry: it is not Walser, or was built without one. The inner result is the registry's response or its error.
+    /// Sends a schema registry call to any node. `None` if the broker has no registry: it is not
+    /// Walser, or was built without one. The inner result is the registry's response or its error.
     pub(crate) async fn send(
         &self,
         call: &RegistryCall,

@@ -1,7 +1,7 @@
 //! Sends calls to any registry with Confluent's REST API.
 //!
-//! Credentials go only to the server that their URL names: no redirect is followed, and the broker's credentials are never used. No
-//! message shows a password.
+//! Credentials go only to the server that their URL names: no redirect is followed, and the
+//! broker's credentials are never used. No message shows a password.
 
 mod routes;
 /// A registry's response to a call, or the error with which it rejects the call.
@@ -40,7 +40,8 @@ const FULL_PAGE_LEN: usize = 1_000;
 const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-/// The name of the environment variable with the secret for a command line option, such as `WALSER_FROM_PASSWORD`. `suffix` is `PASSWORD` or `TOKEN`.
+/// The name of the environment variable with the secret for a command line option, such as
+/// `WALSER_FROM_PASSWORD`. `suffix` is `PASSWORD` or `TOKEN`.
 #[must_use]
 pub fn secret_env_variable(option: &str, suffix: &str) -> String {
     format!(
@@ -59,7 +60,9 @@ pub(crate) struct RestTransport {
 }
 
 impl RestTransport {
-    /// Creates a client for the REST API of the schema registry that `access` describes. `url_option` says in error messages where the URL came from: a command line option such as `--from`, or plain words.
+    /// Creates a client for the REST API of the schema registry that `access` describes.
+    /// `url_option` says in error messages where the URL came from: a command line option such as
+    /// `--from`, or plain words.
     pub(crate) fn new(
         env: &Env,
         url_option: &'static str,
@@ -95,7 +98,8 @@ impl RestTransport {
         })
     }
 
-    /// Sends a call to a Confluent-compatible schema registry, and converts the response to the JSON that Walser's registry would return. Follows the pages of a list.
+    /// Sends a call to a Confluent-compatible schema registry, and converts the response to the
+    /// JSON that Walser's registry would return. Follows the pages of a list.
     pub(crate) async fn send(
         &self,
         call: &RegistryCall,
@@ -144,8 +148,8 @@ impl RestTransport {
         }
     }
 
-    /// Collects all pages of a list, given its first `page`. Some servers truncate the list, and others ignore the prefix or the
-    /// offset, so it stops when a page is short or adds nothing.
+    /// Collects all pages of a list, given its first `page`. Some servers truncate the list, and
+    /// others ignore the prefix or the offset, so it stops when a page is short or adds nothing.
     async fn collect_pages<T: Ord + DeserializeOwned>(
         &self,
         request: &Request,
@@ -179,7 +183,8 @@ impl RestTransport {
         }
     }
 
-    /// Sends one HTTP request with a timeout, and parses the JSON of the response. The outer error is a failed transport, and the inner one the registry's rejection.
+    /// Sends one HTTP request with a timeout, and parses the JSON of the response. The outer error
+    /// is a failed transport, and the inner one the registry's rejection.
     async fn request_json(
         &self,
         request: &Request,
@@ -210,7 +215,8 @@ impl RestTransport {
         }
     }
 
-    /// Does one HTTP exchange, on the idle connection if there is one. Returns the status and the body.
+    /// Does one HTTP exchange, on the idle connection if there is one. Returns the status and the
+    /// body.
     async fn send_http(
         &self,
         request: &Request,
@@ -261,7 +267,8 @@ impl RestTransport {
         }
     }
 
-    /// Turns a schema registry's HTTP error response into an error, with advice for missing credentials and for a wrong URL.
+    /// Turns a schema registry's HTTP error response into an error, with advice for missing
+    /// credentials and for a wrong URL.
     fn parse_error(&self, status: StatusCode, body: &[u8]) -> SchemaRegistryError {
         let base_url = &self.base_url;
         let url_option = self.url_option;
@@ -291,7 +298,8 @@ impl RestTransport {
     }
 }
 
-/// Splits a registry's URL into the base of all requests and its `USER:PASSWORD`. `None` if the URL is invalid.
+/// Splits a registry's URL into the base of all requests and its `USER:PASSWORD`. `None` if the URL
+/// is invalid.
 fn split_url(url: &str) -> Option<(String, Option<String>)> {
     let url = url.trim().trim_matches(['"', '\'']);
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
@@ -318,7 +326,9 @@ fn split_url(url: &str) -> Option<(String, Option<String>)> {
     ))
 }
 
-/// Builds the `Authorization` header for a schema registry: Basic if there is a user, in `access` or in the URL's `user_info`, and otherwise Bearer if there is a token. Fails if the user has no password.
+/// Builds the `Authorization` header for a schema registry: Basic if there is a user, in `access`
+/// or in the URL's `user_info`, and otherwise Bearer if there is a token. Fails if the user has no
+/// password.
 fn authorization_header(
     url_option: &str,
     access: &RegistryAccess,

@@ -29,7 +29,8 @@ const IMPORTS_MAX: usize = 1_000;
 /// A client of a schema registry.
 pub struct RegistryClient {
     transport: Transport,
-    /// Receives the calls if the broker has no registry. An error in its configuration is reported only then.
+    /// Receives the calls if the broker has no registry. An error in its configuration is reported
+    /// only then.
     fallback: Option<Result<Box<RestTransport>, RegistryClientError>>,
     has_responded: AtomicBool,
     broker_lacks_registry: AtomicBool,
@@ -53,8 +54,8 @@ impl RegistryClient {
 
     /// A client of a registry with the REST API. It checks the address, and does not connect yet.
     ///
-    /// `option` is the command line option that gave the URL, such as `--from`. Messages derive the names of related options and
-    /// variables from it.
+    /// `option` is the command line option that gave the URL, such as `--from`. Messages derive the
+    /// names of related options and variables from it.
     pub fn for_url(
         env: &Env,
         option: &'static str,
@@ -65,7 +66,9 @@ impl RegistryClient {
         ))))
     }
 
-    /// Sends the calls to the REST registry that `access` describes if the broker has no registry. An error in `access` is only reported then. `option` is the command line option that gave the URL.
+    /// Sends the calls to the REST registry that `access` describes if the broker has no registry.
+    /// An error in `access` is only reported then. `option` is the command line option that gave
+    /// the URL.
     #[must_use]
     pub fn with_fallback(
         self,
@@ -120,7 +123,8 @@ impl RegistryClient {
         }
     }
 
-    /// Makes a schema registry call, and retries a repeatable one after a transient failure. The outer error is a failed transport, and the inner one the registry's rejection.
+    /// Makes a schema registry call, and retries a repeatable one after a transient failure. The
+    /// outer error is a failed transport, and the inner one the registry's rejection.
     pub async fn call<T: DeserializeOwned>(
         &self,
         call: RegistryCall,
@@ -130,7 +134,8 @@ impl RegistryClient {
             let response = Box::pin(self.send_once(&call)).await;
             let is_transient = match &response {
                 Ok(Ok(_)) => false,
-                // Too many requests, a gateway's errors, and the registry's timeout or change of leader.
+                // Too many requests, a gateway's errors, and the registry's timeout or change of
+                // leader.
                 Ok(Err(rejection)) => {
                     matches!(rejection.error_code.0, 429 | 502..=504 | 50002..=50004)
                 }
@@ -177,7 +182,8 @@ impl RegistryClient {
         }
     }
 
-    /// Fetches a schema with all the schemas that it refers to. `None` if the registry has no schema with this id or GUID.
+    /// Fetches a schema with all the schemas that it refers to. `None` if the registry has no
+    /// schema with this id or GUID.
     pub async fn fetch_bundle(
         &self,
         mark: SchemaId,
@@ -329,7 +335,9 @@ impl ReferenceWalk {
         }
     }
 
-    /// Returns the next schema reference that the caller has to fetch and pass to [`ReferenceWalk::add_schema`]. Meanwhile moves the schemas whose references are complete to `imports`. `None` at the end.
+    /// Returns the next schema reference that the caller has to fetch and pass to
+    /// [`ReferenceWalk::add_schema`]. Meanwhile moves the schemas whose references are complete to
+    /// `imports`. `None` at the end.
     pub(crate) fn next_reference(&mut self) -> Option<Reference> {
         loop {
             match self.steps.pop()? {
@@ -342,8 +350,8 @@ impl ReferenceWalk {
         }
     }
 
-    /// Supplies the schema of the reference that [`ReferenceWalk::next_reference`] has returned, and queues its own references. Fails at the limits on
-    /// imports.
+    /// Supplies the schema of the reference that [`ReferenceWalk::next_reference`] has returned,
+    /// and queues its own references. Fails at the limits on imports.
     pub(crate) fn add_schema(
         &mut self,
         reference: Reference,

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// The suffixes of compressed files. Only the first two can be decompressed.
 pub(crate) const COMPRESSED_SUFFIXES: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
 
-/// A read of a compressed file may start this far before the last one without unpacking it all again.
+/// A read of a compressed file may start this far before the last one without unpacking it all
+/// again.
 pub(crate) const LOOK_BACK_BYTES: u64 = 1024;
 
 /// Identifies a file, also after it is renamed.
@@ -61,7 +62,8 @@ impl Read for FileReader {
 }
 
 impl LogFile {
-    /// Opens one file of a text log, and identifies it by its inode and creation time, which survive a rename. `None` if there is no such file.
+    /// Opens one file of a text log, and identifies it by its inode and creation time, which
+    /// survive a rename. `None` if there is no such file.
     pub fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -106,7 +108,8 @@ impl LogFile {
             .any(|suffix| self.ends_with(suffix))
     }
 
-    /// Reads `len` bytes of the file's uncompressed text from the position `start`. Returns fewer only at the end.
+    /// Reads `len` bytes of the file's uncompressed text from the position `start`. Returns fewer
+    /// only at the end.
     pub fn read(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
         if self.is_compressed() {
             return self.read_compressed(start, len);
@@ -121,8 +124,8 @@ impl LogFile {
         Ok(bytes)
     }
 
-    /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the decoder of the last read, unless
-    /// `start` is before the text that is still in memory.
+    /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the
+    /// decoder of the last read, unless `start` is before the text that is still in memory.
     fn read_compressed(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
         let mut state = match self
             .decompression

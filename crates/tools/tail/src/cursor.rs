@@ -1,4 +1,5 @@
-//! How far one file is read. Checksums of its content find the position again in a copy of the file.
+//! How far one file is read. Checksums of its content find the position again in a copy of the
+//! file.
 
 use std::io;
 
@@ -57,12 +58,15 @@ impl FileCursor {
         Ok(crc32c(&file.read(0, self.head.0)?) == self.head.1)
     }
 
-    /// Whether `file` has the content that this cursor has read, judged by its first line and by the bytes before the position.
+    /// Whether `file` has the content that this cursor has read, judged by its first line and by
+    /// the bytes before the position.
     pub fn matches_content(&self, file: &mut LogFile) -> io::Result<bool> {
         Ok(self.has_same_start(file)? && checksum_before(file, self.bytes)? == Some(self.last))
     }
 
-    /// Moves the cursor to the byte position `end` of `file`. Updates the checksums of the first line and of the bytes before `end`, by which a copy of the file is recognized. Returns false if the file ends earlier.
+    /// Moves the cursor to the byte position `end` of `file`. Updates the checksums of the first
+    /// line and of the bytes before `end`, by which a copy of the file is recognized. Returns false
+    /// if the file ends earlier.
     pub fn move_to(&mut self, file: &mut LogFile, end: u64) -> io::Result<bool> {
         if self.bytes == 0 {
             let first_bytes = file.read(0, end.min(LOOK_BACK_BYTES))?;
@@ -80,7 +84,9 @@ impl FileCursor {
         Ok(true)
     }
 
-    /// Reads the next chunk of a log file's lines, moves past them, and returns those that are not blank. A last line without a line end is read only if the file is finished. Skips lines longer than [`LINE_BYTES_MAX`].
+    /// Reads the next chunk of a log file's lines, moves past them, and returns those that are not
+    /// blank. A last line without a line end is read only if the file is finished. Skips lines
+    /// longer than [`LINE_BYTES_MAX`].
     pub fn read_lines(
         &mut self,
         file: &mut LogFile,
@@ -146,7 +152,8 @@ impl FileCursor {
     }
 }
 
-/// The checksum of up to [`LOOK_BACK_BYTES`] before the position `end`. `None` if the file ends earlier.
+/// The checksum of up to [`LOOK_BACK_BYTES`] before the position `end`. `None` if the file ends
+/// earlier.
 fn checksum_before(file: &mut LogFile, end: u64) -> io::Result<Option<u32>> {
     let len = end.min(LOOK_BACK_BYTES);
     let bytes = file.read(end - len, len)?;

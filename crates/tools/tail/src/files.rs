@@ -1,4 +1,5 @@
-//! The files of one log: the current one, and those that rotation has made of it in the same directory.
+//! The files of one log: the current one, and those that rotation has made of it in the same
+//! directory.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -7,9 +8,12 @@ use env::disk::Disk;
 
 use super::content::{COMPRESSED_SUFFIXES, Generation, LogFile};
 
-/// Opens the files of a text log, oldest first: the rotated ones beside it, and beside its target if it is a symbolic link. The current file is the last, if there is one. Skips rotated files that it may not read.
+/// Opens the files of a text log, oldest first: the rotated ones beside it, and beside its target
+/// if it is a symbolic link. The current file is the last, if there is one. Skips rotated files
+/// that it may not read.
 pub(crate) fn open_log_files(disk: &dyn Disk, log_path: &Path) -> io::Result<Vec<LogFile>> {
-    // The current file is opened first. A rotation in between then shows the same file twice instead of never.
+    // The current file is opened first. A rotation in between then shows the same file twice
+    // instead of never.
     let current = LogFile::open(disk, log_path, Generation::Current)?;
     let mut files = Vec::new();
     let target = log_path
@@ -43,7 +47,8 @@ pub(crate) fn open_log_files(disk: &dyn Disk, log_path: &Path) -> io::Result<Vec
     Ok(files)
 }
 
-/// Whether `name` is that of a rotated file of the log `log_name`, with a number or a date: `app.log.1`, `app.log-20260131.gz`, `app.2026-01-31.log`.
+/// Whether `name` is that of a rotated file of the log `log_name`, with a number or a date:
+/// `app.log.1`, `app.log-20260131.gz`, `app.2026-01-31.log`.
 fn is_rotated(log_name: &str, name: &str) -> bool {
     let name = COMPRESSED_SUFFIXES
         .iter()

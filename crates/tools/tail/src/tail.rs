@@ -1,7 +1,8 @@
 //! Reads the complete lines of a log in order, through its rotations.
 //!
-//! Every file has a [`FileCursor`], and stays open from the moment it appears, so that deleting it loses nothing. Rotation
-//! also copies and compresses files. A copy waits while its original is there, and then takes over that cursor.
+//! Every file has a [`FileCursor`], and stays open from the moment it appears, so that deleting it
+//! loses nothing. Rotation also copies and compresses files. A copy waits while its original is
+//! there, and then takes over that cursor.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -50,7 +51,8 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// Starts to follow the text log at `path` from a `saved` position. Without one, reading starts with the current file, and the rotated files count as read.
+    /// Starts to follow the text log at `path` from a `saved` position. Without one, reading starts
+    /// with the current file, and the rotated files count as read.
     pub fn new(env: &Env, path: &Path, saved: Option<Position>) -> io::Result<Tail> {
         let is_first_run = saved.is_none();
         let Position {
@@ -100,7 +102,9 @@ impl Tail {
         }
     }
 
-    /// Lists the log's current and rotated files, and gives each new one a read cursor: a new cursor, or that of the file it was copied from. Returns false if a file was truncated meanwhile, so that the caller has to scan again.
+    /// Lists the log's current and rotated files, and gives each new one a read cursor: a new
+    /// cursor, or that of the file it was copied from. Returns false if a file was truncated
+    /// meanwhile, so that the caller has to scan again.
     pub fn scan_files(&mut self) -> io::Result<bool> {
         self.detach_truncated()?;
         let listed_files = files::open_log_files(&*self.env.disk, &self.path)?;
@@ -152,7 +156,9 @@ impl Tail {
         Ok(true)
     }
 
-    /// Returns the next lines of the log that are not blank, without their line ends, and moves the position past them. Reads rotated files before the current one. Empty if there is nothing new.
+    /// Returns the next lines of the log that are not blank, without their line ends, and moves the
+    /// position past them. Reads rotated files before the current one. Empty if there is nothing
+    /// new.
     pub fn read(&mut self) -> io::Result<Vec<Vec<u8>>> {
         if !self.scan_files()? {
             return Ok(Vec::new());
@@ -194,7 +200,8 @@ impl Tail {
             };
             cursor.is_done = is_at_end && !file.is_current;
             cursor.modified_ms = file.file.modified_ms()?;
-            // A later file has to wait until this one is read to its end, so that the lines stay in order.
+            // A later file has to wait until this one is read to its end, so that the lines stay in
+            // order.
             if cursor.bytes > position_before || (has_writer_moved_on && !is_at_end) {
                 return Ok(lines);
             }
@@ -202,7 +209,8 @@ impl Tail {
         Ok(Vec::new())
     }
 
-    /// Detaches the read cursors of files that no longer have what was read, as after a rotation by copy and truncate. Returns whether there was such a file.
+    /// Detaches the read cursors of files that no longer have what was read, as after a rotation by
+    /// copy and truncate. Returns whether there was such a file.
     fn detach_truncated(&mut self) -> io::Result<bool> {
         let mut has_detached = false;
         for entry in &mut self.entries {
@@ -217,7 +225,8 @@ impl Tail {
         Ok(has_detached)
     }
 
-    /// Attaches `file` to the read cursor that has its id. Hands the file back if there is no such cursor, or if the content has changed.
+    /// Attaches `file` to the read cursor that has its id. Hands the file back if there is no such
+    /// cursor, or if the content has changed.
     fn attach_to_cursor(&mut self, mut file: LogFile) -> io::Result<Option<LogFile>> {
         let entry = self
             .entries
@@ -238,7 +247,9 @@ impl Tail {
         Ok(None)
     }
 
-    /// Classifies a log file that has no read cursor yet, by its content. Log rotation may have made it as a copy of a file that is still open, or it may succeed a file that is gone or truncated and continue at that file's cursor. Otherwise it is new.
+    /// Classifies a log file that has no read cursor yet, by its content. Log rotation may have
+    /// made it as a copy of a file that is still open, or it may succeed a file that is gone or
+    /// truncated and continue at that file's cursor. Otherwise it is new.
     fn classify_file(&mut self, file: &mut LogFile) -> io::Result<FileRole> {
         if file.is_current {
             return Ok(FileRole::New);
@@ -273,7 +284,8 @@ impl Tail {
                         continue;
                     }
 
-                    // The cursor can be past the end of the copy, if a line was read between the copy and the truncation.
+                    // The cursor can be past the end of the copy, if a line was read between the
+                    // copy and the truncation.
                     let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
                     if is_shorter && !file.is_compressed() {
                         let len = file.file.len()?;
@@ -301,7 +313,8 @@ impl Tail {
         self.entries.insert(index, TrackedFile { cursor, file });
     }
 
-    /// Closes rotated files that will get no more lines. Drops the read cursors of the oldest finished files, and remembers only up to which modification time files are done.
+    /// Closes rotated files that will get no more lines. Drops the read cursors of the oldest
+    /// finished files, and remembers only up to which modification time files are done.
     fn close_finished_files(&mut self) -> io::Result<()> {
         for index in 0..self.entries.len() {
             let TrackedFile { cursor, file } = &self.entries[index];

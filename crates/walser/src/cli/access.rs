@@ -38,8 +38,8 @@ pub(crate) enum UserVerb {
     /// Delete a user with its ACLs, quotas and tokens, and close its connections. This also works
     /// for a user that logs in with a certificate or with OAuth.
     Delete(super::loss_consent::WithConsent<UserArgs>),
-    /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
-    /// that logs in with a certificate or with OAuth.
+    /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their
+    /// connections. This also works for a user that logs in with a certificate or with OAuth.
     RevokeTokens {
         /// The user.
         #[arg(value_parser = parse_user_name, required_unless_present = "all")]
@@ -50,7 +50,8 @@ pub(crate) enum UserVerb {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// Print the secret key with which a user's RocketMQ clients sign requests. Requires the user's password.
+    /// Print the secret key with which a user's RocketMQ clients sign requests. Requires the user's
+    /// password.
     #[command(mut_arg("password_stdin", |arg| arg.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),
 }
@@ -66,7 +67,8 @@ pub(crate) struct UserArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct PasswordArgs {
-    /// Read the password from standard input. By default, the command generates a random password and prints it.
+    /// Read the password from standard input. By default, the command generates a random password
+    /// and prints it.
     #[arg(long)]
     pub(crate) password_stdin: bool,
     /// Read the password from the first line of this file.
@@ -78,7 +80,8 @@ pub(crate) struct PasswordArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclVerb {
-    /// Allow actions for a user, or '*' for all users. Each resource receives the actions that apply to it.
+    /// Allow actions for a user, or '*' for all users. Each resource receives the actions that
+    /// apply to it.
     Allow(AclArgs),
     /// Deny actions for a user. A deny ACL overrides every allow ACL.
     Deny(AclArgs),
@@ -86,7 +89,8 @@ pub(crate) enum AclVerb {
     Remove(RemoveAclsArgs),
     /// List the ACLs.
     List(ListAclsArgs),
-    /// Test whether a user may perform an action, and show which ACL decides. Exits with 0 only if allowed.
+    /// Test whether a user may perform an action, and show which ACL decides. Exits with 0 only if
+    /// allowed.
     Test(TestAclArgs),
 }
 
@@ -134,7 +138,8 @@ pub(crate) struct AclArgs {
     /// A transactional id, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) transactional_id: Vec<String>,
-    /// The MQTT topics that match a topic filter, such as 'plant/%c/#'. %c is the client id and %u the user. Can be repeated.
+    /// The MQTT topics that match a topic filter, such as 'plant/%c/#'. %c is the client id and %u
+    /// the user. Can be repeated.
     #[arg(long, value_name = "FILTER")]
     pub(crate) mqtt: Vec<String>,
     /// The NATS subjects that match a filter, such as 'news.%u.>'. %u is the user. Can be repeated.
@@ -146,14 +151,15 @@ pub(crate) struct AclArgs {
     /// A subject of the schema registry, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "SUBJECT")]
     pub(crate) schema: Vec<String>,
-    /// An AMQP or STOMP queue, 'PREFIX*' or '*'. The ACL is set on the queue's topic. Can be repeated.
+    /// An AMQP or STOMP queue, 'PREFIX*' or '*'. The ACL is set on the queue's topic. Can be
+    /// repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) queue: Vec<String>,
     /// An AMQP or STOMP exchange, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) exchange: Vec<String>,
-    /// The virtual host of --queue and --exchange, if it is not /. With no other resource, 'acl remove' removes the user's RabbitMQ
-    /// permission patterns in this virtual host.
+    /// The virtual host of --queue and --exchange, if it is not /. With no other resource, 'acl
+    /// remove' removes the user's RabbitMQ permission patterns in this virtual host.
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,
     /// The cluster itself.
@@ -182,7 +188,8 @@ pub(crate) struct TestAclArgs {
     /// The action, such as read or write.
     #[arg(value_parser = parse_action)]
     pub(crate) action: Action,
-    /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/QUEUE, @VHOST/EXCHANGE, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
+    /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/QUEUE, @VHOST/EXCHANGE, mqtt:NAME,
+    /// nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
     #[arg(value_parser = parse_resource)]
     pub(crate) resource: Option<(ResourceKind, String)>,
     /// The address of the client. Without it, only ACLs that apply to every address are considered.
@@ -237,7 +244,8 @@ pub(crate) struct SetQuotaArgs {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QuotaLimit(pub(crate) Option<f64>);
 
-/// Parses a quota such as `10MB/s`, `50%` or `20` into a rate per second. The word `none` removes the quota.
+/// Parses a quota such as `10MB/s`, `50%` or `20` into a rate per second. The word `none` removes
+/// the quota.
 fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("none") {
@@ -276,9 +284,11 @@ fn parse_action(text: &str) -> Result<Action, String> {
     Action::named(text.trim()).ok_or_else(|| format!("the actions are {}", names.join(", ")))
 }
 
-/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`, into its kind and name.
+/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`, into its
+/// kind and name.
 ///
-/// Kafka has no resource types for MQTT topics, NATS subjects, AMQP exchanges, notification apps or schema subjects. Walser models them as topics whose names have a reserved prefix.
+/// Kafka has no resource types for MQTT topics, NATS subjects, AMQP exchanges, notification apps or
+/// schema subjects. Walser models them as topics whose names have a reserved prefix.
 fn parse_resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(app) = text.strip_prefix("notify:") {
         return Ok((ResourceKind::Topic, format!("{NOTIFY_APP_ACL_PREFIX}{app}")));

@@ -12,8 +12,8 @@ use super::values::{OutputFormat, Position};
 pub(crate) enum BackupVerb {
     /// Back up a running cluster. Uploads only the data that the backup location does not have yet.
     ///
-    /// On a cluster with authentication, this command requires a super user. If a partition cannot be copied, the command stores an
-    /// incomplete backup and exits with 1.
+    /// On a cluster with authentication, this command requires a super user. If a partition cannot
+    /// be copied, the command stores an incomplete backup and exits with 1.
     Create(CreateArgs),
     /// List the backups.
     List(ListArgs),
@@ -21,21 +21,22 @@ pub(crate) enum BackupVerb {
     Verify(VerifyArgs),
     /// Restore topics into a running cluster, or a whole cluster into a new data directory.
     ///
-    /// The command first prints where each partition will end. It changes nothing in the backup location. After an interruption,
-    /// run the same command again to continue.
+    /// The command first prints where each partition will end. It changes nothing in the backup
+    /// location. After an interruption, run the same command again to continue.
     Restore(Box<RestoreArgs>),
     /// Delete old backups, and the objects that only they need.
     ///
-    /// The --keep options apply separately to each cluster and each selection of topics. The command waits for a running backup to
-    /// finish.
+    /// The --keep options apply separately to each cluster and each selection of topics. The
+    /// command waits for a running backup to finish.
     Prune(PruneArgs),
 }
 
 /// A bucket, and how to reach it.
 #[derive(Args, Debug)]
 pub(crate) struct BucketArgs {
-    /// An object storage setting, such as remote.storage.endpoint=https://minio.example:9000. The WALSER_... environment variables
-    /// of these settings also apply. Without an access key, the credentials come from the AWS environment variables.
+    /// An object storage setting, such as remote.storage.endpoint=https://minio.example:9000. The
+    /// WALSER_... environment variables of these settings also apply. Without an access key, the
+    /// credentials come from the AWS environment variables.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// How long to retry a failed request.
@@ -90,7 +91,8 @@ pub(crate) struct VerifyArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) place: LocationArgs,
-    /// The backup, as 'walser backup list' shows it. The default is the newest backup that contains the topics.
+    /// The backup, as 'walser backup list' shows it. The default is the newest backup that contains
+    /// the topics.
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
     /// Restore these topics into the running cluster. * stands for any text.
@@ -102,18 +104,19 @@ pub(crate) struct RestoreArgs {
     /// Restore a single topic under this name.
     #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) new_name: Option<String>,
-    /// Restore to a point in time: a time (2026-01-31T12:00:00Z) or an age (2h). Each partition ends before its first record that
-    /// is later than this time.
+    /// Restore to a point in time: a time (2026-01-31T12:00:00Z) or an age (2h). Each partition
+    /// ends before its first record that is later than this time.
     #[arg(long, value_name = "TIME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) until: Option<Position>,
     /// Do not restore these groups' offsets in the restored topics.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) exclude_groups: Vec<String>,
-    /// Restore the available data even if the backup is incomplete or has lost objects. The command lists what is missing, and
-    /// exits with 1.
+    /// Restore the available data even if the backup is incomplete or has lost objects. The command
+    /// lists what is missing, and exits with 1.
     #[arg(long)]
     pub(crate) incomplete: bool,
-    /// Take the users, ACLs, keys and notifications from this backup. The default is the newest backup of the same cluster.
+    /// Take the users, ACLs, keys and notifications from this backup. The default is the newest
+    /// backup of the same cluster.
     #[arg(long, value_name = "ID", conflicts_with = "topics")]
     pub(crate) access_from: Option<String>,
     /// The data directory to create.
@@ -150,7 +153,8 @@ pub(crate) struct PruneArgs {
     pub(crate) dry_run: bool,
 }
 
-/// Parses a pattern for topic names. Rejects characters that no topic name has, because the pattern would silently match nothing.
+/// Parses a pattern for topic names. Rejects characters that no topic name has, because the pattern
+/// would silently match nothing.
 fn parse_topic_pattern(text: &str) -> Result<String, &'static str> {
     let text = text.trim();
     let is_legal =

@@ -15,9 +15,11 @@ pub(crate) enum CertVerb {
     Renew(RenewCertArgs),
     /// Write a key and a client certificate for authentication on an SSL listener (mutual TLS).
     Issue(IssueCertArgs),
-    /// Revoke a certificate's key permanently, close the connections that have presented it, and revoke its user's delegation tokens.
+    /// Revoke a certificate's key permanently, close the connections that have presented it, and
+    /// revoke its user's delegation tokens.
     Revoke {
-        /// A file with the certificate, or the id of its key from 'walser cert show' or the audit log.
+        /// A file with the certificate, or the id of its key from 'walser cert show' or the audit
+        /// log.
         #[arg(value_name = "FILE|KEY")]
         target: String,
         #[command(flatten)]
@@ -49,7 +51,8 @@ pub(crate) enum AuthorityVerb {
     Trust(ReplaceAuthorityArgs),
     /// Step 2 on every node: present and issue certificates from the new CA.
     Use(ReplaceAuthorityArgs),
-    /// Step 3 on every node: trust only the new CA, and close connections that use other certificates.
+    /// Step 3 on every node: trust only the new CA, and close connections that use other
+    /// certificates.
     Finish(ReplaceAuthorityArgs),
 }
 

@@ -9,18 +9,20 @@ use super::values::ConfigAssignment;
 pub(crate) enum ConfigVerb {
     /// List settings.
     ///
-    /// Without --topic or --broker, lists every setting with its default, and needs no running broker.
+    /// Without --topic or --broker, lists every setting with its default, and needs no running
+    /// broker.
     #[command(visible_alias = "ls")]
     List(ListKeysArgs),
     /// Explain a setting.
     ///
-    /// Shows what the setting does, its value on a running broker, and the source of that value. With --topic or --broker, shows
-    /// the value for that topic or node, and every source that sets it.
+    /// Shows what the setting does, its value on a running broker, and the source of that value.
+    /// With --topic or --broker, shows the value for that topic or node, and every source that sets
+    /// it.
     Explain(ExplainArgs),
     /// Change settings of a running cluster, and show the values before and after.
     ///
-    /// Without --topic, --group or --broker, the change applies to all brokers. The change persists across restarts. If any setting
-    /// is invalid, nothing changes.
+    /// Without --topic, --group or --broker, the change applies to all brokers. The change persists
+    /// across restarts. If any setting is invalid, nothing changes.
     Set(SetArgs),
 }
 

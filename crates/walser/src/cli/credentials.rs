@@ -16,7 +16,8 @@ pub(crate) struct Credentials {
     /// Authenticate with the client key and certificate in this PEM file.
     #[arg(long, value_name = "FILE", env = "WALSER_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
-    /// A Kafka client's properties file with TLS and authentication settings. The property names of both Java and librdkafka work.
+    /// A Kafka client's properties file with TLS and authentication settings. The property names of
+    /// both Java and librdkafka work.
     #[arg(
         long,
         value_name = "FILE",

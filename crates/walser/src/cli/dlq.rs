@@ -16,8 +16,9 @@ pub(crate) enum DlqVerb {
     Show(ShowDeadLettersArgs),
     /// Send the records of open dead letters back to their source partitions.
     ///
-    /// Every group that consumes the source topic receives the records again. To avoid that, send them to another topic with --to.
-    /// An interrupted run continues where it stopped. If a run was killed, the next run may repeat the records of its last second.
+    /// Every group that consumes the source topic receives the records again. To avoid that, send
+    /// them to another topic with --to. An interrupted run continues where it stopped. If a run was
+    /// killed, the next run may repeat the records of its last second.
     Redrive(RedriveArgs),
     /// Mark open dead letters as discarded, without sending their records again.
     Discard(SettleArgs),
@@ -25,8 +26,9 @@ pub(crate) enum DlqVerb {
 
 #[derive(Args, Debug)]
 pub(crate) struct ListDeadLettersArgs {
-    /// The dead-letter topics. The default is every topic with errors.deadletterqueue.group.enable=true, and the topics of queues
-    /// that are bound to a dead-letter exchange.
+    /// The dead-letter topics. The default is every topic with
+    /// errors.deadletterqueue.group.enable=true, and the topics of queues that are bound to a
+    /// dead-letter exchange.
     pub(crate) topics: Vec<String>,
     #[command(flatten)]
     pub(crate) letters: DeadLetterFilterArgs,
@@ -89,8 +91,8 @@ pub(crate) struct DeadLetterFilterArgs {
     /// Only dead letters whose reason contains this text.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
-    /// Only dead letters from this position on: an offset in the dead-letter topic, a time (2026-01-31T12:00:00Z) or an age (15m,
-    /// 7d).
+    /// Only dead letters from this position on: an offset in the dead-letter topic, a time
+    /// (2026-01-31T12:00:00Z) or an age (15m, 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
     /// Only dead letters up to and including this offset, time or age.

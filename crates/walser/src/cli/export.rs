@@ -14,7 +14,8 @@ use super::values::Position;
 pub(crate) struct ExportArgs {
     /// The topic.
     pub(crate) topic: String,
-    /// The target directory, or s3://BUCKET/PREFIX. The files are written to topic=TOPIC/partition=N below it.
+    /// The target directory, or s3://BUCKET/PREFIX. The files are written to
+    /// topic=TOPIC/partition=N below it.
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
     #[command(flatten)]

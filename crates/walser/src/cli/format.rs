@@ -21,7 +21,8 @@ enum FormatPiece {
 
 type WriteField = fn(&ConsumedRecord, &mut dyn Write) -> io::Result<()>;
 
-/// The placeholders that may follow a percent sign, each with the function that writes its field. The first match counts.
+/// The placeholders that may follow a percent sign, each with the function that writes its field.
+/// The first match counts.
 const PLACEHOLDERS: &[(&str, WriteField)] = &[
     ("t", |record, out| out.write_all(record.topic.as_bytes())),
     ("p", |record, out| write!(out, "{}", record.partition)),
@@ -46,7 +47,8 @@ const PLACEHOLDERS: &[(&str, WriteField)] = &[
 impl FromStr for RecordFormat {
     type Err = String;
 
-    /// Splits a format string such as `%k %v` into literal text and placeholders for record fields. Fails for an unknown placeholder.
+    /// Splits a format string such as `%k %v` into literal text and placeholders for record fields.
+    /// Fails for an unknown placeholder.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = unescape(text)?;
         let mut rest = text.as_str();
@@ -64,7 +66,8 @@ impl FromStr for RecordFormat {
                 ));
             };
 
-            // Only the plain key and value are printed in decoded form. Sizes and hex dumps describe the stored bytes.
+            // Only the plain key and value are printed in decoded form. Sizes and hex dumps
+            // describe the stored bytes.
             let to_piece = if matches!(name, "k" | "v" | "s") {
                 FormatPiece::DecodedField
             } else {
@@ -80,7 +83,8 @@ impl FromStr for RecordFormat {
 }
 
 impl RecordFormat {
-    /// Writes one record in this format. `decoded_record` is the same record with its key and value decoded by their schemas. Sizes and hexadecimal digits are always those of the stored bytes.
+    /// Writes one record in this format. `decoded_record` is the same record with its key and value
+    /// decoded by their schemas. Sizes and hexadecimal digits are always those of the stored bytes.
     pub(crate) fn write(
         &self,
         record: &ConsumedRecord,

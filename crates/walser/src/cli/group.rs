@@ -18,7 +18,8 @@ pub(crate) enum GroupVerb {
     Lag(LagArgs),
     /// Reset the committed offsets of a group, or the start offsets of a share group.
     ///
-    /// Stop the group's consumers first, unless they are RocketMQ 5 clients. For classic RocketMQ clients, mqadmin resetOffsetByTime also works while they run.
+    /// Stop the group's consumers first, unless they are RocketMQ 5 clients. For classic RocketMQ
+    /// clients, mqadmin resetOffsetByTime also works while they run.
     Seek(SeekArgs),
     /// Delete groups and their offsets.
     ///
@@ -50,8 +51,9 @@ pub(crate) struct SeekArgs {
     /// offset.
     #[arg(value_name = "TOPIC[:PARTITION]")]
     pub(crate) targets: Vec<TopicSelector>,
-    /// The new position: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or @1769860800 in seconds
-    /// since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
+    /// The new position: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a
+    /// zone, or @1769860800 in seconds since 1970), an age (15m, 7d), or a distance from the
+    /// group's offset (+1, -100).
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub(crate) to: SeekTarget,
     #[command(flatten)]

@@ -6,7 +6,8 @@ use super::connection::ConnectionArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConnectionVerb {
-    /// List the connections of all nodes, with their user, address, traffic and the resources they use.
+    /// List the connections of all nodes, with their user, address, traffic and the resources they
+    /// use.
     List(ListConnectionsArgs),
     /// Close a connection as if its client had disappeared. Most clients reconnect.
     Close(CloseArgs),
@@ -16,10 +17,12 @@ pub(crate) enum ConnectionVerb {
 pub(crate) struct ListConnectionsArgs {
     /// Only connections whose client id or address contains this text.
     pub(crate) text: Option<String>,
-    /// Only connections of this protocol: kafka, rocketmq, remoting, mqtt, amqp, stomp, nats or http.
+    /// Only connections of this protocol: kafka, rocketmq, remoting, mqtt, amqp, stomp, nats or
+    /// http.
     #[arg(long, value_name = "NAME")]
     pub(crate) protocol: Option<String>,
-    /// Only connections of this user. In contrast, --user sets the user that this command authenticates as.
+    /// Only connections of this user. In contrast, --user sets the user that this command
+    /// authenticates as.
     #[arg(long, value_name = "NAME")]
     pub(crate) of_user: Option<String>,
     /// Show the busiest first, instead of the oldest.
@@ -41,7 +44,8 @@ pub(crate) struct CloseArgs {
 pub(crate) struct BacklogArgs {
     /// Only consumers whose name contains this text.
     pub(crate) text: Option<String>,
-    /// Only consumers of this kind: group, share-group, queue, mqtt-session, mqtt-share, reminders, notices or mirror.
+    /// Only consumers of this kind: group, share-group, queue, mqtt-session, mqtt-share, reminders,
+    /// notices or mirror.
     #[arg(long)]
     pub(crate) kind: Option<String>,
     /// Only consumers of this topic.

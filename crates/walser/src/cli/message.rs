@@ -10,13 +10,13 @@ use super::values::{Position, TopicSelector};
 pub(crate) enum MessageVerb {
     /// Find messages by key, id, tag or time.
     ///
-    /// On a topic with key.index.enable=true, --key and --id use an index. Otherwise the command scans the topic, and --from and
-    /// --until make the scan faster.
+    /// On a topic with key.index.enable=true, --key and --id use an index. Otherwise the command
+    /// scans the topic, and --from and --until make the scan faster.
     Find(FindMessagesArgs),
     /// Show where a message is stored, and its delivery state for each consumer.
     ///
-    /// If the broker has recorded RocketMQ trace events for this id (rocketmq.trace.enable), the command shows those events
-    /// instead.
+    /// If the broker has recorded RocketMQ trace events for this id (rocketmq.trace.enable), the
+    /// command shows those events instead.
     Trace(TraceMessageArgs),
     /// Show recently dropped messages and refused requests, with the reasons.
     Drops(super::insight::DropsArgs),
@@ -62,7 +62,8 @@ pub(crate) struct TraceMessageArgs {
 /// Where to search.
 #[derive(Args, Debug)]
 pub(crate) struct SearchRangeArgs {
-    /// Start the search at this position: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
+    /// Start the search at this position: an offset, a time (2026-01-31T12:00:00Z) or an age (15m,
+    /// 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
     /// Stop before this offset, time or age.

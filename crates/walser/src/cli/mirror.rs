@@ -14,29 +14,35 @@ use super::values::parse_codec;
 pub(crate) enum MirrorVerb {
     /// Start mirroring another cluster. The mirror topics are read-only.
     ///
-    /// The source cluster's address and credentials come from the file NAME.properties in each node's mirror.sources.dir.
+    /// The source cluster's address and credentials come from the file NAME.properties in each
+    /// node's mirror.sources.dir.
     Create(CreateArgs),
     /// Show the lag and the problems of one mirror, or of all mirrors.
     Status(StatusArgs),
-    /// Change what a mirror copies, or its rate limit. Existing mirror topics continue to be copied.
+    /// Change what a mirror copies, or its rate limit. Existing mirror topics continue to be
+    /// copied.
     Set(SetArgs),
     /// Pause a mirror.
     Pause(MirrorArgs),
-    /// Resume a paused mirror, retry stopped partitions, or cancel a promotion that is still waiting.
+    /// Resume a paused mirror, retry stopped partitions, or cancel a promotion that is still
+    /// waiting.
     Resume(ResumeArgs),
-    /// Copy the remaining records, and make the topics writable. Stop the source's producers and consumers first.
+    /// Copy the remaining records, and make the topics writable. Stop the source's producers and
+    /// consumers first.
     ///
-    /// The command first lists what would be left behind on the source cluster. At a terminal, it asks for confirmation if a
-    /// consumer could skip or repeat records.
+    /// The command first lists what would be left behind on the source cluster. At a terminal, it
+    /// asks for confirmation if a consumer could skip or repeat records.
     Promote(PromoteArgs),
-    /// Copy the records and group offsets written since a promotion back to the source cluster, such as Kafka.
+    /// Copy the records and group offsets written since a promotion back to the source cluster,
+    /// such as Kafka.
     ///
     /// Stop the producers and consumers first. A second run continues where the first run ended.
     CopyBack(CopyBackArgs),
     /// Reverse a mirror: make the former source cluster a mirror of the promoted cluster.
     ///
-    /// Run this command against the former source cluster. NAME is the new mirror, and selects the source file of the promoted
-    /// cluster. Records that were never copied to the promoted cluster are quarantined.
+    /// Run this command against the former source cluster. NAME is the new mirror, and selects the
+    /// source file of the promoted cluster. Records that were never copied to the promoted cluster
+    /// are quarantined.
     Reverse(ReverseArgs),
     /// Delete a promoted mirror. Its topics, offsets, ACLs and schemas are kept.
     Delete(MirrorArgs),
@@ -73,13 +79,15 @@ pub(crate) struct SelectionArgs {
     /// The groups to leave out, such as groups that have already moved to the target cluster.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude_groups: Option<Vec<String>>,
-    /// Copy the ACLs on topics, groups and transactional ids, and the revoked certificate keys of a Walser source.
+    /// Copy the ACLs on topics, groups and transactional ids, and the revoked certificate keys of a
+    /// Walser source.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acls: Option<bool>,
     /// Copy the schemas, with their ids.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) schemas: Option<bool>,
-    /// The limit on the bytes that each node copies per second, such as 50MiB, or 'none' for no limit.
+    /// The limit on the bytes that each node copies per second, such as 50MiB, or 'none' for no
+    /// limit.
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub(crate) rate: Option<u64>,
 }
@@ -125,7 +133,8 @@ pub(crate) struct StatusArgs {
 pub(crate) struct ResumeArgs {
     #[command(flatten)]
     pub(crate) mirror: MirrorArgs,
-    /// Let stopped partitions continue without the records or tombstones that the source has deleted.
+    /// Let stopped partitions continue without the records or tombstones that the source has
+    /// deleted.
     #[arg(long)]
     pub(crate) skip_missing: bool,
 }
@@ -134,7 +143,8 @@ pub(crate) struct ResumeArgs {
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
     pub(crate) mirror: MirrorArgs,
-    /// Do not wait for the source cluster. Records that are not copied yet will be missing, and open transactions are aborted.
+    /// Do not wait for the source cluster. Records that are not copied yet will be missing, and
+    /// open transactions are aborted.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -160,8 +170,8 @@ pub(crate) struct CopyBackArgs {
     /// A broker of the former source. The default is bootstrap.servers in --target-config.
     #[arg(long, value_name = "HOST:PORT", group = "target")]
     pub(crate) target_server: Option<String>,
-    /// A Kafka client's properties file for the former source cluster. The other authentication options do not apply to that
-    /// cluster.
+    /// A Kafka client's properties file for the former source cluster. The other authentication
+    /// options do not apply to that cluster.
     #[arg(long, value_name = "FILE", group = "target")]
     pub(crate) target_config: Option<PathBuf>,
     /// The groups whose offsets are not copied back, separated by commas. * stands for any text.

@@ -11,13 +11,16 @@ use super::values::OutputFormat;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum OutboxVerb {
-    /// Create the outbox table if it is missing, and add the trigger and the tables that the relay needs.
+    /// Create the outbox table if it is missing, and add the trigger and the tables that the relay
+    /// needs.
     ///
-    /// The default columns are those of Debezium. A second run replaces the trigger, and keeps the pending rows.
+    /// The default columns are those of Debezium. A second run replaces the trigger, and keeps the
+    /// pending rows.
     Init(InitArgs),
     /// Publish the rows, until interrupted.
     ///
-    /// Several relays may run at once. One relay is active, and another takes over if the active relay fails.
+    /// Several relays may run at once. One relay is active, and another takes over if the active
+    /// relay fails.
     Relay(RelayArgs),
     /// Show the pending rows, and the rows that the broker has refused.
     Status(StatusArgs),
@@ -55,7 +58,8 @@ pub(crate) struct InitArgs {
     /// Print the SQL for a migration, without connecting to the database.
     #[arg(long)]
     pub(crate) print: bool,
-    /// Leave the rows in the outbox table. By default, each transaction deletes its own rows when it commits.
+    /// Leave the rows in the outbox table. By default, each transaction deletes its own rows when
+    /// it commits.
     #[arg(long)]
     pub(crate) keep_rows: bool,
     /// Also publish and delete the rows that are already in the table, in no guaranteed order.

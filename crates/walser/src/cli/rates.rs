@@ -34,8 +34,9 @@ pub(crate) struct TopArgs {
 pub(crate) enum BenchVerb {
     /// Send records of random bytes, and measure the time until each is acknowledged.
     ///
-    /// Without --rate, records queue up in the client, and the latency includes that wait. With --rate, latency is measured from
-    /// the time when a record was due, so a stall shows in every record that it delays.
+    /// Without --rate, records queue up in the client, and the latency includes that wait. With
+    /// --rate, latency is measured from the time when a record was due, so a stall shows in every
+    /// record that it delays.
     Produce(BenchProduceArgs),
     /// Read a topic from its start to its end, and measure the time of each round of fetches.
     Consume(BenchConsumeArgs),
@@ -70,7 +71,8 @@ pub(crate) struct BenchProduceArgs {
     /// Size at which a batch is full.
     #[arg(long, value_name = "BYTES", default_value = "256KiB", value_parser = parse_record_size)]
     pub(crate) batch_size: usize,
-    /// How long an incomplete batch waits for more records, such as 5ms. By default, a batch does not wait.
+    /// How long an incomplete batch waits for more records, such as 5ms. By default, a batch does
+    /// not wait.
     #[arg(long, value_name = "TIME", value_parser = parse_positive_duration)]
     pub(crate) linger: Option<Duration>,
     #[command(flatten)]

@@ -16,8 +16,8 @@ pub(crate) struct RegistryArgs {
         hide_env_values = true
     )]
     pub(crate) registry: Option<String>,
-    /// Authenticate to --registry as this user, with the password in WALSER_REGISTRY_PASSWORD. Without a user,
-    /// WALSER_REGISTRY_TOKEN can hold a bearer token.
+    /// Authenticate to --registry as this user, with the password in WALSER_REGISTRY_PASSWORD.
+    /// Without a user, WALSER_REGISTRY_TOKEN can hold a bearer token.
     #[arg(
         long,
         value_name = "NAME",
@@ -25,7 +25,8 @@ pub(crate) struct RegistryArgs {
         hide_env_values = true
     )]
     pub(crate) registry_user: Option<String>,
-    /// The CA certificate for the --registry server, if the operating system does not trust that CA.
+    /// The CA certificate for the --registry server, if the operating system does not trust that
+    /// CA.
     #[arg(
         long,
         value_name = "FILE",
@@ -46,8 +47,9 @@ pub(crate) struct RegistryArgs {
 /// Whether a command shows records through their schemas.
 #[derive(Args, Debug)]
 pub(crate) struct DecodeArgs {
-    /// Decode keys and values that carry a schema id, and print them as JSON. This is the default on a terminal. With -o json, it
-    /// adds key_decoded, key_schema_id, value_decoded and value_schema_id.
+    /// Decode keys and values that carry a schema id, and print them as JSON. This is the default
+    /// on a terminal. With -o json, it adds key_decoded, key_schema_id, value_decoded and
+    /// value_schema_id.
     #[arg(long)]
     pub(crate) decode: bool,
     /// Never decode, not even on a terminal.
@@ -60,13 +62,16 @@ pub(crate) struct DecodeArgs {
 /// The schemas with which a command writes records.
 #[derive(Args, Debug)]
 pub(crate) struct EncodeArgs {
-    /// Parse each value as JSON, and encode it with this schema. The default is the latest version of the subject TOPIC-value.
+    /// Parse each value as JSON, and encode it with this schema. The default is the latest version
+    /// of the subject TOPIC-value.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = parse_subject_version)]
     pub(crate) value_schema: Option<SubjectVersion>,
-    /// Encode each key with this schema. Keys come from --json or --key-separator. The default subject is TOPIC-key.
+    /// Encode each key with this schema. Keys come from --json or --key-separator. The default
+    /// subject is TOPIC-key.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = parse_subject_version)]
     pub(crate) key_schema: Option<SubjectVersion>,
-    /// The Protobuf message type of the values. The default is the first message type in the schema.
+    /// The Protobuf message type of the values. The default is the first message type in the
+    /// schema.
     #[arg(long, value_name = "NAME", requires = "value_schema")]
     pub(crate) message: Option<String>,
     /// The Protobuf message type of the keys.
@@ -83,7 +88,8 @@ pub(crate) struct SubjectVersion {
     pub(crate) version: Option<VersionSelector>,
 }
 
-/// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or `latest`.
+/// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or
+/// `latest`.
 pub(super) fn parse_subject_version(text: &str) -> Result<SubjectVersion, SchemaRegistryError> {
     let is_version =
         |suffix: &str| suffix.parse::<i64>().is_ok() || suffix.eq_ignore_ascii_case("latest");

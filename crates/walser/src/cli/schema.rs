@@ -26,7 +26,8 @@ pub(crate) enum SchemaVerb {
     Diff(DiffArgs),
     /// Delete a subject or one of its versions.
     ///
-    /// Shows what will be deleted, and asks for confirmation. Records stay readable, unless the deletion is permanent.
+    /// Shows what will be deleted, and asks for confirmation. Records stay readable, unless the
+    /// deletion is permanent.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
     /// Show, set or unset the compatibility level of a subject or of the registry.
@@ -36,8 +37,8 @@ pub(crate) enum SchemaVerb {
     Mode(ModeArgs),
     /// Copy another registry, with the same ids and version numbers.
     ///
-    /// Copies all subjects with their soft-deleted versions, references and compatibility levels. Looks for conflicts before it
-    /// changes anything. A second run copies only what is missing.
+    /// Copies all subjects with their soft-deleted versions, references and compatibility levels.
+    /// Looks for conflicts before it changes anything. A second run copies only what is missing.
     Import(ImportArgs),
 }
 
@@ -90,7 +91,8 @@ pub(crate) struct FileArgs {
     /// avro, protobuf or json. Without it, the file's extension or content decides.
     #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = parse_schema_type)]
     pub(crate) format: Option<Format>,
-    /// A schema that this schema references. NAME is the name used in the reference: a type, a file or a URL. Can be repeated.
+    /// A schema that this schema references. NAME is the name used in the reference: a type, a file
+    /// or a URL. Can be repeated.
     #[arg(short, long, value_name = "NAME=SUBJECT[:VERSION]", value_parser = parse_reference)]
     pub(crate) reference: Vec<Reference>,
     /// Normalize the schema first.
@@ -147,7 +149,8 @@ pub(crate) struct DeleteArgs {
     /// The subject. Without a version, all its versions are deleted.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = parse_nonempty_subject)]
     pub(crate) place: SubjectVersion,
-    /// Delete the schemas permanently. Records with their schema ids become unreadable, unless another version has the same schema.
+    /// Delete the schemas permanently. Records with their schema ids become unreadable, unless
+    /// another version has the same schema.
     #[arg(long)]
     pub(crate) permanent: bool,
     #[command(flatten)]
@@ -158,9 +161,11 @@ pub(crate) struct DeleteArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct LevelArgs {
-    /// The subject. Omit it for the registry's level, which applies to subjects without a level of their own.
+    /// The subject. Omit it for the registry's level, which applies to subjects without a level of
+    /// their own.
     pub(crate) subject: Option<String>,
-    /// The new compatibility level: backward, forward, full, backward-transitive, forward-transitive, full-transitive or none.
+    /// The new compatibility level: backward, forward, full, backward-transitive,
+    /// forward-transitive, full-transitive or none.
     #[arg(long, value_name = "LEVEL")]
     pub(crate) set: Option<Level>,
     /// Go back to the default.
@@ -172,9 +177,11 @@ pub(crate) struct LevelArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ModeArgs {
-    /// The subject. Omit it for the registry's mode, which applies to subjects without a mode of their own.
+    /// The subject. Omit it for the registry's mode, which applies to subjects without a mode of
+    /// their own.
     pub(crate) subject: Option<String>,
-    /// readwrite, readonly or import. The registry also accepts readonly-override, which overrides the modes of subjects.
+    /// readwrite, readonly or import. The registry also accepts readonly-override, which overrides
+    /// the modes of subjects.
     #[arg(long, value_name = "MODE")]
     pub(crate) set: Option<Mode>,
     /// Switch to import mode even if schema versions already exist.
@@ -192,8 +199,8 @@ pub(crate) struct ImportArgs {
     /// The source registry. The command does not change it.
     #[arg(long, value_name = "URL")]
     pub(crate) from: String,
-    /// Authenticate to the source registry as this user, with the password in WALSER_FROM_PASSWORD. Without a user,
-    /// WALSER_FROM_TOKEN can hold a bearer token.
+    /// Authenticate to the source registry as this user, with the password in WALSER_FROM_PASSWORD.
+    /// Without a user, WALSER_FROM_TOKEN can hold a bearer token.
     #[arg(long, value_name = "NAME")]
     pub(crate) from_user: Option<String>,
     /// The CA certificate for the source registry, if the operating system does not trust that CA.
@@ -205,8 +212,8 @@ pub(crate) struct ImportArgs {
     /// Leave this subject out. Can be repeated.
     #[arg(long, value_name = "SUBJECT")]
     pub(crate) skip: Vec<String>,
-    /// The highest schema id that the source registry has ever assigned. Pass it if the source no longer lists that schema. New
-    /// schemas receive higher ids.
+    /// The highest schema id that the source registry has ever assigned. Pass it if the source no
+    /// longer lists that schema. New schemas receive higher ids.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) last_id: Option<i32>,
     /// Copy schemas that have rule sets, without their rules. Clients then stop applying those
@@ -251,7 +258,8 @@ fn parse_schema_type(text: &str) -> Result<Format, &'static str> {
     }
 }
 
-/// Parses a schema reference, `NAME=SUBJECT[:VERSION]`. The version -1 in the result stands for the latest one.
+/// Parses a schema reference, `NAME=SUBJECT[:VERSION]`. The version -1 in the result stands for the
+/// latest one.
 fn parse_reference(text: &str) -> Result<Reference, String> {
     let (name, subject_text) = text
         .rsplit_once('=')

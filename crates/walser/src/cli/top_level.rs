@@ -1,6 +1,8 @@
-//! The top level of the command line: the global options, and the commands in the order of `--help`.
+//! The top level of the command line: the global options, and the commands in the order of
+//! `--help`.
 //!
-//! It imports the verbs of the protocols, and they import from `cli`. So `cli` must not re-export it, or the modules would form a cycle.
+//! It imports the verbs of the protocols, and they import from `cli`. So `cli` must not re-export
+//! it, or the modules would form a cycle.
 
 use clap::{Parser, Subcommand};
 
@@ -41,9 +43,10 @@ pub(crate) enum Verb {
     Quickstart(QuickstartArgs),
     /// Run a broker.
     ///
-    /// Settings come from their defaults, the configuration file, WALSER_... environment variables (WALSER_LOG_RETENTION_MS is
-    /// log.retention.ms) and --set. Later sources in this list override earlier ones. The KAFKA_... variables of Kafka's container
-    /// images work as well. SIGTERM and SIGINT stop the broker cleanly.
+    /// Settings come from their defaults, the configuration file, WALSER_... environment variables
+    /// (WALSER_LOG_RETENTION_MS is log.retention.ms) and --set. Later sources in this list override
+    /// earlier ones. The KAFKA_... variables of Kafka's container images work as well. SIGTERM and
+    /// SIGINT stop the broker cleanly.
     Start(StartArgs),
     /// Create, show, change and delete topics; write and read records.
     #[command(subcommand)]
@@ -53,8 +56,9 @@ pub(crate) enum Verb {
     Group(GroupVerb),
     /// List, redrive or discard the dead letters of groups and queues (DLQ).
     ///
-    /// A dead letter is open until it is redriven or discarded. The topic walser-dlq-settled records which dead letters are no
-    /// longer open. The dead letter itself stays in its dead-letter topic until retention deletes it.
+    /// A dead letter is open until it is redriven or discarded. The topic walser-dlq-settled
+    /// records which dead letters are no longer open. The dead letter itself stays in its
+    /// dead-letter topic until retention deletes it.
     #[command(subcommand)]
     Dlq(DlqVerb),
     /// Find messages by key, id or time, and trace what happened to a message.
@@ -69,7 +73,8 @@ pub(crate) enum Verb {
     Connection(super::insight::ConnectionVerb),
     /// Register, show, compare and import the schemas of records.
     ///
-    /// Works on the broker's own schema registry. With --registry, works on any registry that has Confluent's API.
+    /// Works on the broker's own schema registry. With --registry, works on any registry that has
+    /// Confluent's API.
     #[cfg(feature = "registry")]
     #[command(subcommand)]
     Schema(super::schema::SchemaVerb),
@@ -84,7 +89,8 @@ pub(crate) enum Verb {
     /// Set and list quotas for users, client ids and IP addresses.
     #[command(subcommand)]
     Quota(QuotaVerb),
-    /// Show, renew, issue and revoke certificates, and replace the cluster's certificate authority (CA).
+    /// Show, renew, issue and revoke certificates, and replace the cluster's certificate authority
+    /// (CA).
     #[command(subcommand)]
     Cert(CertVerb),
     /// Show the state of the cluster, add and remove nodes, and recover the cluster.
@@ -107,7 +113,8 @@ pub(crate) enum Verb {
     Export(super::export::ExportArgs),
     /// Publish the rows that applications insert into a PostgreSQL outbox table.
     ///
-    /// Works with any Kafka-compatible broker. The database password comes from PGPASSWORD, or from the URL in WALSER_OUTBOX_URL.
+    /// Works with any Kafka-compatible broker. The database password comes from PGPASSWORD, or from
+    /// the URL in WALSER_OUTBOX_URL.
     #[cfg(feature = "outbox")]
     #[command(subcommand)]
     Outbox(super::outbox::OutboxVerb),
@@ -124,15 +131,17 @@ pub(crate) enum Verb {
     Backup(super::backup::BackupVerb),
     /// Import the data of a stopped Kafka broker.
     ///
-    /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode: records with their offsets, topic ids
-    /// and settings, and the offsets of consumer groups. Checks every batch, and changes nothing in the source. Lists what it does
-    /// not import; --dry-run shows that list beforehand.
+    /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode:
+    /// records with their offsets, topic ids and settings, and the offsets of consumer groups.
+    /// Checks every batch, and changes nothing in the source. Lists what it does not import;
+    /// --dry-run shows that list beforehand.
     Import(ImportArgs),
     /// Print the content of a file in a data directory, without a broker.
     ///
-    /// Reads segments (.log), offset indexes (.index), time indexes (.timeindex), key indexes (.keys), producer snapshots
-    /// (.snapshot), journal files, the catalogue and the list of damaged records (quarantine). Reports damage with its position,
-    /// and exits with 1 if there is any.
+    /// Reads segments (.log), offset indexes (.index), time indexes (.timeindex), key indexes
+    /// (.keys), producer snapshots (.snapshot), journal files, the catalogue and the list of
+    /// damaged records (quarantine). Reports damage with its position, and exits with 1 if there is
+    /// any.
     Dump(DumpArgs),
     /// Print a completion script for a shell.
     Completions(CompletionsArgs),

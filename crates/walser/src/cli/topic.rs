@@ -31,33 +31,37 @@ pub(crate) enum TopicVerb {
     Delete(DeleteTopicsArgs),
     /// Delete the oldest records of a topic.
     ///
-    /// Shows what will be deleted, and asks for confirmation. The topic keeps its settings and its offsets.
+    /// Shows what will be deleted, and asks for confirmation. The topic keeps its settings and its
+    /// offsets.
     Trim(TrimArgs),
     /// Send the lines of standard input, or of a growing file, as records.
     ///
-    /// By default, each line is the value of one record. With --key-separator, a line is a key and a value. With --json, a line is
-    /// an object: {"key": "k", "value": "v", "headers": {"h": "x"}, "partition": 0, "timestamp": 1700000000000}. Only the value is
-    /// required. A timestamp is in milliseconds, or is text such as "2026-01-31T12:00:00Z". Write bytes that are not UTF-8 in
-    /// hexadecimal as key_hex and value_hex, which is also how 'topic consume -o json' prints them. --json also accepts records
-    /// from the HTTP API and from the console's export.
+    /// By default, each line is the value of one record. With --key-separator, a line is a key and
+    /// a value. With --json, a line is an object: {"key": "k", "value": "v", "headers": {"h": "x"},
+    /// "partition": 0, "timestamp": 1700000000000}. Only the value is required. A timestamp is in
+    /// milliseconds, or is text such as "2026-01-31T12:00:00Z". Write bytes that are not UTF-8 in
+    /// hexadecimal as key_hex and value_hex, which is also how 'topic consume -o json' prints them.
+    /// --json also accepts records from the HTTP API and from the console's export.
     Produce(ProduceArgs),
     /// Print records.
     ///
-    /// Stops at the last record. With --follow or --from end, waits for more records until interrupted. With --group, the group's
-    /// members divide the partitions among themselves, reading continues from the group's committed offsets, and the offsets of
-    /// printed records are committed.
+    /// Stops at the last record. With --follow or --from end, waits for more records until
+    /// interrupted. With --group, the group's members divide the partitions among themselves,
+    /// reading continues from the group's committed offsets, and the offsets of printed records are
+    /// committed.
     Consume(ConsumeArgs),
     /// Append the records of a topic to another topic, in the same cluster or a different one.
     ///
-    /// Keeps keys, values, headers and timestamps. Records also keep their partition if both topics have the same number of
-    /// partitions. Skips aborted transactions, and stops at the end offsets that the source topic had when the command started.
-    /// Creates a missing target topic with the source's number of partitions, cleanup policy, retention and size limit.
+    /// Keeps keys, values, headers and timestamps. Records also keep their partition if both topics
+    /// have the same number of partitions. Skips aborted transactions, and stops at the end offsets
+    /// that the source topic had when the command started. Creates a missing target topic with the
+    /// source's number of partitions, cleanup policy, retention and size limit.
     Copy(CopyArgs),
     /// Elect a leader for partitions that have no safe candidate (unclean leader election).
     ///
-    /// Queries the live replicas, shows what each partition may lose, and asks for confirmation. The replica with the longest log
-    /// then becomes the leader. If a replica later returns with different acknowledged records, it quarantines those records in its
-    /// data directory.
+    /// Queries the live replicas, shows what each partition may lose, and asks for confirmation.
+    /// The replica with the longest log then becomes the leader. If a replica later returns with
+    /// different acknowledged records, it quarantines those records in its data directory.
     Recover(RecoverTopicArgs),
 }
 
@@ -124,7 +128,8 @@ pub(crate) struct AlterTopicArgs {
     /// New number of partitions. It can only grow.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) partitions: Option<i32>,
-    /// New number of replicas. The cluster chooses their nodes, even for partitions that an operator has assigned manually.
+    /// New number of replicas. The cluster chooses their nodes, even for partitions that an
+    /// operator has assigned manually.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) replication_factor: Option<u16>,
     /// Do not wait until the new replicas are in sync.
@@ -145,10 +150,12 @@ pub(crate) struct DeleteTopicsArgs {
     /// Names of the topics.
     #[arg(required_unless_present = "prefix")]
     pub(crate) names: Vec<String>,
-    /// Delete all topics whose names begin with this text, except internal ones. Lists the topics and asks for confirmation first.
+    /// Delete all topics whose names begin with this text, except internal ones. Lists the topics
+    /// and asks for confirmation first.
     #[arg(long, value_name = "TEXT", conflicts_with = "names", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) prefix: Option<String>,
-    /// Do not ask for confirmation. Without a terminal, --prefix requires this option, and so does a topic with waiting messages.
+    /// Do not ask for confirmation. Without a terminal, --prefix requires this option, and so does
+    /// a topic with waiting messages.
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// List the topics without deleting them.
@@ -220,15 +227,16 @@ pub(crate) struct ProduceArgs {
     /// A header for all records. May be repeated.
     #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = parse_header)]
     pub(crate) header: Vec<RecordHeader>,
-    /// Send the lines of this file, and wait for more until interrupted. After a log rotation, continues with the new file. After a
-    /// restart, continues after the last acknowledged line.
+    /// Send the lines of this file, and wait for more until interrupted. After a log rotation,
+    /// continues with the new file. After a restart, continues after the last acknowledged line.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) follow: Option<PathBuf>,
-    /// The file in which --follow saves its position. The default is a file in ~/.local/state/walser.
+    /// The file in which --follow saves its position. The default is a file in
+    /// ~/.local/state/walser.
     #[arg(long, value_name = "FILE", requires = "follow")]
     pub(crate) position_file: Option<PathBuf>,
-    /// Partition for all records. By default, the key determines the partition, and records without a key are spread over the
-    /// partitions.
+    /// Partition for all records. By default, the key determines the partition, and records without
+    /// a key are spread over the partitions.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub(crate) partition: Option<i32>,
     /// Which acknowledgement to wait for.
@@ -255,8 +263,8 @@ pub(crate) struct ProduceArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ConsumeArgs {
-    /// Names of the topics, or patterns such as 'orders-*', where * stands for any text and ? for one
-    /// character. Patterns match the topics that exist at the start, except internal ones.
+    /// Names of the topics, or patterns such as 'orders-*', where * stands for any text and ? for
+    /// one character. Patterns match the topics that exist at the start, except internal ones.
     #[arg(required = true)]
     pub(crate) topics: Vec<String>,
     /// Treat the topic names as regular expressions, each of which must match a whole name.
@@ -266,13 +274,15 @@ pub(crate) struct ConsumeArgs {
     /// newest N that match.
     #[arg(short = 'n', long, value_name = "N", conflicts_with_all = ["from", "group"], value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) last: Option<u32>,
-    /// Print only records whose key, value or a header (as NAME=VALUE) matches this regular expression. Begin the expression with
-    /// (?i) to ignore case. With --group, records that do not match are committed too.
+    /// Print only records whose key, value or a header (as NAME=VALUE) matches this regular
+    /// expression. Begin the expression with (?i) to ignore case. With --group, records that do not
+    /// match are committed too.
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
     pub(crate) grep: Option<Regex>,
-    /// Where to start: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or @1769860800 in seconds
-    /// since 1970) or an age (15m, 7d). The default is start. With --group, only start and end are allowed, and they apply only to
-    /// partitions without a committed offset.
+    /// Where to start: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a
+    /// zone, or @1769860800 in seconds since 1970) or an age (15m, 7d). The default is start. With
+    /// --group, only start and end are allowed, and they apply only to partitions without a
+    /// committed offset.
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
     /// read_committed leaves out aborted and open transactions. The default is isolation.level of
@@ -288,12 +298,13 @@ pub(crate) struct ConsumeArgs {
     /// Stop after this many records.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) max: Option<u64>,
-    /// Wait for more records at the end. If -f is followed by text that contains a %, it means --format, as in kcat.
+    /// Wait for more records at the end. If -f is followed by text that contains a %, it means
+    /// --format, as in kcat.
     #[arg(short, long, action = clap::ArgAction::Count)]
     pub(crate) follow: u8,
-    /// How to print each record, such as '%k %v\n': %t topic, %p partition, %o offset, %k key, %v or
-    /// %s value, %K and %S their sizes, %h headers, %T timestamp in milliseconds, %d time in UTC, %% a
-    /// percent sign. %k{hex} and %v{hex} print hexadecimal digits.
+    /// How to print each record, such as '%k %v\n': %t topic, %p partition, %o offset, %k key, %v
+    /// or %s value, %K and %S their sizes, %h headers, %T timestamp in milliseconds, %d time in
+    /// UTC, %% a percent sign. %k{hex} and %v{hex} print hexadecimal digits.
     #[arg(long, value_name = "FORMAT", allow_hyphen_values = true)]
     pub(crate) format: Option<RecordFormat>,
     /// Print the key and this text before each value; \t stands for a tab.
@@ -306,7 +317,9 @@ pub(crate) struct ConsumeArgs {
 }
 
 impl ConsumeArgs {
-    /// Turns kcat's `-f FORMAT` into `--format FORMAT`. clap parses it as `--follow` plus a topic name, but no topic has a percent sign in its name. Also rejects a format together with `--output json` or `--key-separator`.
+    /// Turns kcat's `-f FORMAT` into `--format FORMAT`. clap parses it as `--follow` plus a topic
+    /// name, but no topic has a percent sign in its name. Also rejects a format together with
+    /// `--output json` or `--key-separator`.
     pub(crate) fn resolve_short_format_flag(mut self) -> Result<Self, String> {
         if let Some(format_index) = self.topics.iter().position(|name| name.contains('%')) {
             if self.follow == 0 || self.format.is_some() || self.topics.len() == 1 {
@@ -337,8 +350,8 @@ pub(crate) struct CopyArgs {
     /// A broker of the target cluster, if the target topic is in a different cluster.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) target_server: Option<String>,
-    /// A Kafka client's properties file with TLS and authentication settings for --target-server. The other authentication options
-    /// do not apply to the target cluster.
+    /// A Kafka client's properties file with TLS and authentication settings for --target-server.
+    /// The other authentication options do not apply to the target cluster.
     #[arg(long, value_name = "FILE", requires = "target_server")]
     pub(crate) target_config: Option<PathBuf>,
     /// Where to start: start, an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
@@ -347,7 +360,8 @@ pub(crate) struct CopyArgs {
     /// Stop before this offset, time or age.
     #[arg(long, value_name = "PLACE", default_value = "end")]
     pub(crate) before: Position,
-    /// Copy only these partitions, separated by commas. An offset in --from applies to each of these partitions.
+    /// Copy only these partitions, separated by commas. An offset in --from applies to each of
+    /// these partitions.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     pub(crate) partition: Vec<i32>,
     /// Copy only records whose key, value or a header matches this regular expression.

@@ -29,7 +29,8 @@ pub(crate) fn parse_codec(text: &str) -> Result<Codec, String> {
         .map_err(|error: records::CodecError| error.to_string())
 }
 
-/// Replaces the escapes `\t`, `\r`, `\0`, `\\` and the one for a line feed in a command-line argument, such as a key separator. Fails for any other escape.
+/// Replaces the escapes `\t`, `\r`, `\0`, `\\` and the one for a line feed in a command-line
+/// argument, such as a key separator. Fails for any other escape.
 pub(crate) fn unescape(text: &str) -> Result<String, String> {
     // A single backslash is not an escape.
     if text == "\\" {
@@ -82,7 +83,8 @@ pub(crate) struct ConfigAssignment {
 impl FromStr for ConfigAssignment {
     type Err = String;
 
-    /// Parses `KEY=VALUE`. A value with a unit, such as `7d`, becomes the plain number that the setting takes, and the original text is kept for display.
+    /// Parses `KEY=VALUE`. A value with a unit, such as `7d`, becomes the plain number that the
+    /// setting takes, and the original text is kept for display.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=') {
             Some((key, value)) if !key.trim().is_empty() => {
@@ -106,7 +108,8 @@ impl FromStr for ConfigAssignment {
     }
 }
 
-/// Converts a value with a unit, such as `7d` or `1GiB`, to the milliseconds or bytes that the setting `key` takes. Returns `None` if there is nothing to convert.
+/// Converts a value with a unit, such as `7d` or `1GiB`, to the milliseconds or bytes that the
+/// setting `key` takes. Returns `None` if there is nothing to convert.
 fn convert_to_setting_unit(key: &str, value: &str) -> Result<Option<String>, String> {
     let number = if key.ends_with(".ms") {
         units::parse_duration(value).and_then(|duration| i64::try_from(duration.as_millis()).ok())
@@ -136,7 +139,8 @@ pub(crate) enum Position {
 impl FromStr for Position {
     type Err = String;
 
-    /// Parses a position in a partition: `start`, `end`, a Unix time after `@`, an offset, a date or time, or an age such as `15m`.
+    /// Parses a position in a partition: `start`, `end`, a Unix time after `@`, an offset, a date
+    /// or time, or an age such as `15m`.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         match text.to_lowercase().as_str() {
@@ -197,7 +201,8 @@ impl FromStr for Position {
     }
 }
 
-/// The machine's time zone, or UTC if it has none. Fails if `TZ` names a zone that the machine does not know.
+/// The machine's time zone, or UTC if it has none. Fails if `TZ` names a zone that the machine does
+/// not know.
 fn local_time_zone() -> Result<TimeZone, String> {
     TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
         Ok(name) if !["", "UTC", "Etc/UTC"].contains(&&*name) => Err(format!(
@@ -208,7 +213,8 @@ fn local_time_zone() -> Result<TimeZone, String> {
 }
 
 impl Position {
-    /// Converts a time or an age to a Unix timestamp in milliseconds. Returns `None` for the positions that are offsets.
+    /// Converts a time or an age to a Unix timestamp in milliseconds. Returns `None` for the
+    /// positions that are offsets.
     pub(crate) fn timestamp_ms(self, now_ms: i64) -> Option<i64> {
         match self {
             Position::Time(time) => Some(time.as_millisecond()),

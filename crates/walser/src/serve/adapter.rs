@@ -1,7 +1,7 @@
 //! What a protocol or an application implements to take part in the start and the stop of a node.
 //!
-//! Every build has the [`Entry`] of every protocol, so that it can name the Cargo feature that it lacks. Only a build
-//! with that feature has the [`Adapter`].
+//! Every build has the [`Entry`] of every protocol, so that it can name the Cargo feature that it
+//! lacks. Only a build with that feature has the [`Adapter`].
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -25,7 +25,8 @@ pub(super) struct Entry {
     pub(super) adapter: Option<fn() -> Box<dyn Adapter>>,
 }
 
-/// A driver that every node needs once the cluster uses it, because any node may lead its partitions.
+/// A driver that every node needs once the cluster uses it, because any node may lead its
+/// partitions.
 pub(super) struct RequiredDriver {
     /// The Cargo feature that adds the driver.
     pub(super) feature: &'static str,
@@ -38,7 +39,8 @@ pub(super) fn new_adapter<A: Adapter + Default + 'static>() -> Box<dyn Adapter> 
     Box::<A>::default()
 }
 
-/// Connects one protocol to a node. The node calls the methods in the order in which they stand here.
+/// Connects one protocol to a node. The node calls the methods in the order in which they stand
+/// here.
 pub(super) trait Adapter: Send + Sync {
     /// Binds the listeners and checks the settings. The data directory is not open yet.
     #[env::boxed]
@@ -46,7 +48,8 @@ pub(super) trait Adapter: Send + Sync {
         Ok(())
     }
 
-    /// Serves clients while the node still waits for its cluster. `None` leaves their connections waiting.
+    /// Serves clients while the node still waits for its cluster. `None` leaves their connections
+    /// waiting.
     fn serve_during_startup<'a>(
         &'a mut self,
         _waiting_node: &'a NodeInStartup,
@@ -54,7 +57,8 @@ pub(super) trait Adapter: Send + Sync {
         None
     }
 
-    /// Starts the protocol's background tasks, which every node runs even without a listener. `plain_env` connects without the TLS that nodes use among themselves.
+    /// Starts the protocol's background tasks, which every node runs even without a listener.
+    /// `plain_env` connects without the TLS that nodes use among themselves.
     fn attach(&mut self, _gateway: &Gateway, _plain_env: &Env) {}
 
     /// Adds the protocol's routes to the HTTP API.
@@ -64,7 +68,8 @@ pub(super) trait Adapter: Send + Sync {
     /// Starts to accept connections on the listeners that [`Adapter::bind`] has bound.
     fn serve(&mut self, _context: &ServeContext<'_>) {}
 
-    /// Does the protocol's part of one phase of a clean stop. The node calls it once for each phase.
+    /// Does the protocol's part of one phase of a clean stop. The node calls it once for each
+    /// phase.
     #[env::boxed]
     async fn stop(&mut self, _phase: StopPhase, _gateway: &Gateway) {}
 }
@@ -72,14 +77,16 @@ pub(super) trait Adapter: Send + Sync {
 /// What a front end needs of the node that it serves.
 pub(super) struct ServeContext<'a> {
     pub(super) gateway: &'a Arc<Gateway>,
-    /// How many files and sockets the process may have open. Front ends derive their limits on connections from it.
+    /// How many files and sockets the process may have open. Front ends derive their limits on
+    /// connections from it.
     pub(super) open_files_max: usize,
     /// What all protocols add to the HTTP API.
     #[cfg(feature = "http")]
     pub(super) http_additions: http::routes::Additions,
 }
 
-/// The phases of a clean stop, in their order. The node leads its partitions until `FinishWork` is over.
+/// The phases of a clean stop, in their order. The node leads its partitions until `FinishWork` is
+/// over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopPhase {
     /// Readiness probes begin to fail, so that load balancers choose other nodes.
@@ -103,7 +110,8 @@ pub(super) enum StopPhase {
 /// Work that goes on until its future is dropped.
 pub(super) type EndlessFuture<'a> = Pin<Box<dyn Future<Output = Infallible> + Send + 'a>>;
 
-/// Polls all `futures` in their order. They never complete, so this runs until the returned future is dropped.
+/// Polls all `futures` in their order. They never complete, so this runs until the returned future
+/// is dropped.
 pub(super) async fn run_all(mut futures: Vec<EndlessFuture<'_>>) -> Infallible {
     std::future::poll_fn(|context| {
         for future in &mut futures {

@@ -55,7 +55,8 @@ pub(super) fn listen_error(listener: &Listener, error: &io::Error) -> StartError
     }
 }
 
-/// Converts the broker's startup error into one that tells the operator what to do. `path` is the data directory to name if the error names none.
+/// Converts the broker's startup error into one that tells the operator what to do. `path` is the
+/// data directory to name if the error names none.
 pub(super) fn convert_start_error(path: PathBuf, error: broker::StartError) -> StartError {
     match error {
         broker::StartError::LogDir(error) => convert_log_dir_error(path, error),
@@ -92,7 +93,8 @@ pub(super) fn convert_start_error(path: PathBuf, error: broker::StartError) -> S
     }
 }
 
-/// Converts the error of opening a log directory into a message that says what is wrong and what to do. `directory` is the path to name if the error names none.
+/// Converts the error of opening a log directory into a message that says what is wrong and what to
+/// do. `directory` is the path to name if the error names none.
 fn convert_log_dir_error(directory: PathBuf, error: LogDirError) -> StartError {
     let (path, reason) = match error {
         LogDirError::Locked { path } => {

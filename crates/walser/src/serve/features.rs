@@ -11,7 +11,8 @@ use super::adapter::{Entry, RequiredDriver};
 use super::failure::StartError;
 use super::protocols;
 
-/// Fails if the settings name a protocol that does not exist, or configure listeners for one that is not compiled into this build.
+/// Fails if the settings name a protocol that does not exist, or configure listeners for one that
+/// is not compiled into this build.
 pub(super) fn check_configured_protocols(config: &BrokerConfig) -> Result<(), StartError> {
     let names = Protocol::ALL.map(|protocol| protocol.name);
     let is_known = |name: &str| names.contains(&name) || ["kafka", "all"].contains(&name);
@@ -32,7 +33,9 @@ pub(super) fn check_configured_protocols(config: &BrokerConfig) -> Result<(), St
     Ok(())
 }
 
-/// Returns an error message if the cluster uses a protocol that is not compiled into this build. Any node may lead that protocol's partitions, so each needs its driver, the code that runs on the partition leader. A single node is exempt, because no other node relies on it.
+/// Returns an error message if the cluster uses a protocol that is not compiled into this build.
+/// Any node may lead that protocol's partitions, so each needs its driver, the code that runs on
+/// the partition leader. A single node is exempt, because no other node relies on it.
 pub(super) fn missing_driver_error(broker: &Broker) -> Option<String> {
     let is_single_node = broker.image().brokers().nth(1).is_none();
     if is_single_node {
@@ -47,7 +50,9 @@ pub(super) fn missing_driver_error(broker: &Broker) -> Option<String> {
     ))
 }
 
-/// Periodically logs an error while the cluster uses a protocol that is not compiled into this build. A running node does not stop for that, because one client of that protocol could then stop the majority of a cluster.
+/// Periodically logs an error while the cluster uses a protocol that is not compiled into this
+/// build. A running node does not stop for that, because one client of that protocol could then
+/// stop the majority of a cluster.
 pub(super) async fn warn_of_missing_drivers(broker: Arc<Broker>) {
     // A build with all protocols has nothing to watch.
     if drivers_not_built().next().is_none() {

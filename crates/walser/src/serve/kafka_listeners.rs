@@ -1,4 +1,5 @@
-//! Binds and serves Kafka's listeners. Every build has them, and the other nodes use one, so Kafka has no adapter.
+//! Binds and serves Kafka's listeners. Every build has them, and the other nodes use one, so Kafka
+//! has no adapter.
 
 use std::net::SocketAddr;
 
@@ -11,7 +12,8 @@ use metadata::Endpoint;
 
 use super::failure::{StartError, listen_error};
 
-/// Listeners that are bound but not served yet. The lists have the order of the setting `listeners`.
+/// Listeners that are bound but not served yet. The lists have the order of the setting
+/// `listeners`.
 pub(super) struct KafkaListeners {
     names: Vec<String>,
     sockets: Vec<Socket>,
@@ -20,14 +22,16 @@ pub(super) struct KafkaListeners {
     inter_broker_index: Option<usize>,
 }
 
-/// The inter-broker listener, while it serves other nodes for a node that still waits for its cluster.
+/// The inter-broker listener, while it serves other nodes for a node that still waits for its
+/// cluster.
 pub(super) struct StartupListener {
     index: usize,
     server: StartupServer,
 }
 
 impl KafkaListeners {
-    /// Binds a socket for each configured Kafka listener, and records which one is the inter-broker listener.
+    /// Binds a socket for each configured Kafka listener, and records which one is the inter-broker
+    /// listener.
     pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Self, StartError> {
         let mut sockets = Vec::new();
         let mut addresses = Vec::new();
@@ -61,7 +65,8 @@ impl KafkaListeners {
         })
     }
 
-    /// Returns the advertised endpoint of each listener. An advertised port of 0 becomes the port that the system has assigned.
+    /// Returns the advertised endpoint of each listener. An advertised port of 0 becomes the port
+    /// that the system has assigned.
     pub(super) fn advertised_endpoints(&self, config: &BrokerConfig) -> Vec<Endpoint> {
         let advertised = config.advertised_listeners.iter().zip(&self.addresses);
         advertised
@@ -77,7 +82,8 @@ impl KafkaListeners {
             .collect()
     }
 
-    /// Serves other nodes on the inter-broker listener while this node still waits for its cluster, until [`Self::close_startup_listener`]. Returns `None` if there is no such listener.
+    /// Serves other nodes on the inter-broker listener while this node still waits for its cluster,
+    /// until [`Self::close_startup_listener`]. Returns `None` if there is no such listener.
     pub(super) fn open_startup_listener(
         &mut self,
         waiting_node: &NodeInStartup,
@@ -89,7 +95,8 @@ impl KafkaListeners {
         })
     }
 
-    /// Stops the temporary server that has served other nodes during startup, and takes its socket back for the real Kafka server.
+    /// Stops the temporary server that has served other nodes during startup, and takes its socket
+    /// back for the real Kafka server.
     pub(super) async fn close_startup_listener(
         &mut self,
         listener: StartupListener,
@@ -112,7 +119,8 @@ impl KafkaListeners {
     }
 }
 
-/// Whether nothing has named a host for Kafka's listener. `--port` and `--secure` keep the default one.
+/// Whether nothing has named a host for Kafka's listener. `--port` and `--secure` keep the default
+/// one.
 fn has_default_host(config: &BrokerConfig) -> bool {
     config
         .settings()

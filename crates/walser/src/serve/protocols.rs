@@ -1,4 +1,5 @@
-//! The only list of the protocols and applications. Each has a file in this directory, with its [`Entry`] and [`Adapter`].
+//! The only list of the protocols and applications. Each has a file in this directory, with its
+//! [`Entry`] and [`Adapter`].
 
 mod amqp;
 mod amqp_driver;
@@ -25,7 +26,8 @@ use super::adapter::{Adapter, Entry, ServeContext, StopPhase, run_all};
 use super::failure::StartError;
 use super::sockets::{Binder, BoundAddresses};
 
-/// A node binds, adds routes, serves and runs each phase of its stop in this order. It attaches by `attach_rank`.
+/// A node binds, adds routes, serves and runs each phase of its stop in this order. It attaches by
+/// `attach_rank`.
 const PROTOCOLS: &[ProtocolRow] = &[
     ProtocolRow {
         entry: insight::ENTRY,
@@ -86,7 +88,8 @@ const LAST_RANK: u8 = u8::MAX;
 
 struct ProtocolRow {
     entry: Entry,
-    /// Lower ranks attach first. Attaching starts tasks, so another order changes what a seed of the simulation does.
+    /// Lower ranks attach first. Attaching starts tasks, so another order changes what a seed of
+    /// the simulation does.
     attach_rank: u8,
 }
 
@@ -149,7 +152,8 @@ impl Protocols {
         run_all(serving.collect()).await
     }
 
-    /// Starts each protocol's background tasks, in the order of `attach_rank`. `plain_env` connects without the TLS that nodes use among themselves.
+    /// Starts each protocol's background tasks, in the order of `attach_rank`. `plain_env` connects
+    /// without the TLS that nodes use among themselves.
     pub(super) fn attach(&mut self, gateway: &Gateway, plain_env: &Env) {
         let mut ranked = Vec::from_iter(&mut self.adapters);
         ranked.sort_by_key(|built| built.attach_rank);
@@ -158,7 +162,8 @@ impl Protocols {
         }
     }
 
-    /// Lets every protocol accept connections on its bound listeners. The protocols reach the broker through `gateway`.
+    /// Lets every protocol accept connections on its bound listeners. The protocols reach the
+    /// broker through `gateway`.
     pub(super) fn serve(&mut self, gateway: &Arc<Gateway>) {
         let context = ServeContext {
             gateway,

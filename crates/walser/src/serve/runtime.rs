@@ -2,7 +2,8 @@
 
 use broker::config::BrokerConfig;
 
-/// Builds the tokio runtime that serves connections, with as many threads as configured, or one for each processor.
+/// Builds the tokio runtime that serves connections, with as many threads as configured, or one for
+/// each processor.
 pub fn runtime(config: &BrokerConfig) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -14,7 +15,8 @@ pub fn runtime(config: &BrokerConfig) -> std::io::Result<tokio::runtime::Runtime
 
 /// The number of worker threads, or `None` if `num.network.threads` is not set.
 ///
-/// Kafka has two pools, and its stock file gives one of them 3 threads and the other 8. Walser has one pool. Taking the 3 alone would leave most processors of a large machine idle.
+/// Kafka has two pools, and its stock file gives one of them 3 threads and the other 8. Walser has
+/// one pool. Taking the 3 alone would leave most processors of a large machine idle.
 fn threads(config: &BrokerConfig, processors: usize) -> Option<usize> {
     let network = config.num_network_threads?;
     Some(

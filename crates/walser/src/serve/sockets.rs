@@ -64,9 +64,13 @@ pub(super) struct Binder<'a> {
 }
 
 impl Binder<'_> {
-    /// Binds the listeners of one protocol other than Kafka. Their addresses come from the protocol's own `listeners` setting, or from the host of the Kafka listener if the setting `protocols` enables it.
+    /// Binds the listeners of one protocol other than Kafka. Their addresses come from the
+    /// protocol's own `listeners` setting, or from the host of the Kafka listener if the setting
+    /// `protocols` enables it.
     ///
-    /// One port accepts clients with and without TLS, unless TLS is required. A listener that other machines can reach needs authentication. A default listener that cannot be bound is left out with a warning.
+    /// One port accepts clients with and without TLS, unless TLS is required. A listener that other
+    /// machines can reach needs authentication. A default listener that cannot be bound is left out
+    /// with a warning.
     pub(super) async fn bind(&mut self, setting: &ListenerSetting) -> Result<Sockets, StartError> {
         let config = self.config;
         let protocol = setting.protocol;
@@ -136,7 +140,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether the listeners in a protocol's own `listeners` setting reject plaintext even on loopback. They do if all Kafka listeners have TLS.
+/// Whether the listeners in a protocol's own `listeners` setting reject plaintext even on loopback.
+/// They do if all Kafka listeners have TLS.
 fn configured_listeners_require_tls(config: &BrokerConfig, protocol: Protocol) -> bool {
     // RocketMQ's classic client for Go has no TLS.
     let is_rocketmq = [Protocol::ROCKETMQ, Protocol::ROCKETMQ_REMOTING].contains(&protocol);
@@ -158,7 +163,8 @@ pub(super) struct BoundSocket {
     pub(super) tls: Tls,
 }
 
-/// Creates a server and passes each of `sockets` to `listen`. Without sockets, creates no server and returns `None`.
+/// Creates a server and passes each of `sockets` to `listen`. Without sockets, creates no server
+/// and returns `None`.
 pub(super) fn start_server<S>(
     sockets: &mut Sockets,
     new_server: impl FnOnce() -> S,

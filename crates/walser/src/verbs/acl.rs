@@ -72,9 +72,11 @@ impl ResourcePattern {
     }
 }
 
-/// Creates an ACL with `permission` for each resource and each action that applies to it, and prints the ACLs. Rejects an ACL that the broker's authorizer could never apply.
+/// Creates an ACL with `permission` for each resource and each action that applies to it, and
+/// prints the ACLs. Rejects an ACL that the broker's authorizer could never apply.
 ///
-/// With `--no-purge`, it also denies purging each queue, which read permission would otherwise include.
+/// With `--no-purge`, it also denies purging each queue, which read permission would otherwise
+/// include.
 async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure> {
     let actions = selected_actions(args);
     let mut acls = Vec::new();
@@ -158,14 +160,16 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
     print_acls(&acls, &authorizer, &args.of.connection, "added\n")
 }
 
-/// The authorizer of the connected broker, which may be Kafka. It decides which ACLs can have an effect.
+/// The authorizer of the connected broker, which may be Kafka. It decides which ACLs can have an
+/// effect.
 enum Authorizer {
     Walser { super_users: Vec<String> },
     Kafka,
 }
 
 impl Authorizer {
-    /// Finds out whether the broker is Walser or Kafka. Fetches Walser's super users only if one of `acls` is a denial, which would not apply to them.
+    /// Finds out whether the broker is Walser or Kafka. Fetches Walser's super users only if one of
+    /// `acls` is a denial, which would not apply to them.
     async fn detect(cluster: &Cluster, acls: &[Acl]) -> Result<Authorizer, Failure> {
         let broker = cluster.connect_to_any().await?;
         if broker.versions().feature(wire::WALSER).is_none() {
@@ -198,7 +202,8 @@ impl Authorizer {
     }
 }
 
-/// Whether a stored ACL belongs to `principal` as the user has typed it. Earlier releases stored blanks, and `Group:x` as `User:Group:x`.
+/// Whether a stored ACL belongs to `principal` as the user has typed it. Earlier releases stored
+/// blanks, and `Group:x` as `User:Group:x`.
 fn matches_principal(acl: &Acl, principal: &str) -> bool {
     let name = acl
         .principal
@@ -207,7 +212,9 @@ fn matches_principal(acl: &Acl, principal: &str) -> bool {
     acl.principal == principal || principal_from_input(name) == principal
 }
 
-/// Converts a pattern for topics to the pattern for their pseudo-topics `@purge:TOPIC`. Denying reads there forbids purging the queues in those topics. Returns `None` for other resources, and for pseudo-topics.
+/// Converts a pattern for topics to the pattern for their pseudo-topics `@purge:TOPIC`. Denying
+/// reads there forbids purging the queues in those topics. Returns `None` for other resources, and
+/// for pseudo-topics.
 fn purge_pattern(pattern: &ResourcePattern) -> Option<ResourcePattern> {
     let ResourcePattern {
         kind,
@@ -227,7 +234,8 @@ fn purge_pattern(pattern: &ResourcePattern) -> Option<ResourcePattern> {
     })
 }
 
-/// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a resource, all match.
+/// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a
+/// resource, all match.
 async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
     let args = &removal.rule;
     let actions = selected_actions(args);
@@ -276,7 +284,8 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
         ));
     }
 
-    // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
+    // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all
+    // users have.
     if patterns.is_empty() && wildcard_has_permissions && !removal.ineffective {
         let denials = acls
             .extract_if(.., |acl| !acl.allows)
@@ -314,7 +323,8 @@ async fn list_acls(args: &ListAclsArgs) -> Result<(), Failure> {
     )
 }
 
-/// Asks the controller whether a user may perform an action on a resource, and prints the verdict with its reason. Fails with the exit code for a denial if not.
+/// Asks the controller whether a user may perform an action on a resource, and prints the verdict
+/// with its reason. Fails with the exit code for a denial if not.
 async fn test_permission(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster_resource = || (Resource::CLUSTER.kind, Resource::CLUSTER.name.to_owned());
     let (kind, name) = args.resource.clone().unwrap_or_else(cluster_resource);
@@ -365,9 +375,11 @@ fn selected_actions(args: &AclArgs) -> Vec<Action> {
         .collect()
 }
 
-/// Collects the resource patterns from the options of `walser acl`. A name that ends in `*` becomes a prefix pattern.
+/// Collects the resource patterns from the options of `walser acl`. A name that ends in `*` becomes
+/// a prefix pattern.
 ///
-/// Kafka has no resource types for MQTT topics, NATS subjects, notification apps or schema subjects. Walser models them as topics whose names have a reserved prefix.
+/// Kafka has no resource types for MQTT topics, NATS subjects, notification apps or schema
+/// subjects. Walser models them as topics whose names have a reserved prefix.
 fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     let topics = args
         .topic
@@ -437,7 +449,8 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     Ok(patterns)
 }
 
-/// Prints ACLs as JSON, or as a table below `title`. The last column says why an ACL can have no effect, and appears only if there is such an ACL.
+/// Prints ACLs as JSON, or as a table below `title`. The last column says why an ACL can have no
+/// effect, and appears only if there is such an ACL.
 fn print_acls(
     acls: &[Acl],
     authorizer: &Authorizer,
@@ -482,7 +495,9 @@ fn explain_security_disabled(error: ClientError) -> Failure {
     }
 }
 
-/// Builds the resource patterns for `--queue` and `--exchange`. A queue's ACL is set on the topic that stores it, and an exchange's on a pseudo-topic that begins with `@`. Rejects a prefix that would also cover other topics.
+/// Builds the resource patterns for `--queue` and `--exchange`. A queue's ACL is set on the topic
+/// that stores it, and an exchange's on a pseudo-topic that begins with `@`. Rejects a prefix that
+/// would also cover other topics.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     use amqp::naming::{exchange_resource, queue_topic_name};

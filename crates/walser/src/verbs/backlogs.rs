@@ -1,4 +1,5 @@
-//! Shows whose messages wait, before a command drops them. The counts are those of `walser backlog`.
+//! Shows whose messages wait, before a command drops them. The counts are those of
+//! `walser backlog`.
 //!
 //! Such a command goes on only after a yes at its prompt, or with `--yes`.
 
@@ -39,7 +40,8 @@ impl<T> OptionalView<T> {
     }
 }
 
-/// Fetches a view that only adds to a command's output. `None` if the broker lacks it, rejects the request or takes too long.
+/// Fetches a view that only adds to a command's output. `None` if the broker lacks it, rejects the
+/// request or takes too long.
 pub(super) async fn try_fetch_view<T: DeserializeOwned>(
     connection: &ConnectionArgs,
     request: impl gateway::admin::AdminRequest,
@@ -47,7 +49,9 @@ pub(super) async fn try_fetch_view<T: DeserializeOwned>(
     fetch_optional_view(connection, request).await.into_option()
 }
 
-/// Sends an admin request whose response only adds warnings to a command's output. It never fails the command, and waits only briefly, because a node that hangs must not hold up the command that repairs it.
+/// Sends an admin request whose response only adds warnings to a command's output. It never fails
+/// the command, and waits only briefly, because a node that hangs must not hold up the command that
+/// repairs it.
 #[env::boxed(?Send)]
 pub(super) async fn fetch_optional_view<T: DeserializeOwned>(
     connection: &ConnectionArgs,
@@ -90,14 +94,17 @@ impl From<Option<Vec<Backlog>>> for Backlogs {
     }
 }
 
-/// Asks whether a command may drop the messages that it has listed, unless it has `--yes` or changes nothing.
+/// Asks whether a command may drop the messages that it has listed, unless it has `--yes` or
+/// changes nothing.
 pub(super) fn confirm_loss(consent: LossConsent) -> Result<(), Failure> {
     let LossConsent { yes, dry_run } = consent;
     super::confirm_change(&Consent { yes, dry_run }, "go on?").map(drop)
 }
 
 impl Backlogs {
-    /// Fetches the consumers' backlogs that match `query`. A broker without this view gives an empty list. If the broker does not tell, or some node does not respond, the list is marked as incomplete.
+    /// Fetches the consumers' backlogs that match `query`. A broker without this view gives an
+    /// empty list. If the broker does not tell, or some node does not respond, the list is marked
+    /// as incomplete.
     async fn fetch(connection: &ConnectionArgs, query: ViewQuery) -> Backlogs {
         let request = InsightRequest::Backlog(ViewQuery {
             limit: Some(CONSUMERS_MAX),
@@ -138,7 +145,8 @@ impl Backlogs {
         .await
     }
 
-    /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.
+    /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also
+    /// matches share groups.
     pub(super) async fn fetch_for_consumer(
         connection: &ConnectionArgs,
         kind: &str,
@@ -177,7 +185,8 @@ impl Backlogs {
         truncate_lines(Vec::from_iter(self.items.iter().map(format_backlog)))
     }
 
-    /// Prints the consumers below a heading. If any of them has messages, the command needs confirmation.
+    /// Prints the consumers below a heading. If any of them has messages, the command needs
+    /// confirmation.
     pub(super) fn warn_and_confirm(
         self,
         heading: &str,
@@ -210,7 +219,8 @@ pub(super) fn warn_with_list(heading: &str, lines: Vec<String>) {
     }
 }
 
-/// Prints that nothing was changed if this is a dry run. Returns whether it is, so that a command can end there, after its warnings.
+/// Prints that nothing was changed if this is a dry run. Returns whether it is, so that a command
+/// can end there, after its warnings.
 pub(super) fn stop_if_dry_run(consent: LossConsent) -> bool {
     if consent.dry_run {
         eprintln!("nothing was changed: --dry-run");
@@ -227,7 +237,8 @@ fn truncate_lines(mut lines: Vec<String>) -> Vec<String> {
     lines
 }
 
-/// Describes one backlog, such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
+/// Describes one backlog, such as
+/// `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
 fn format_backlog(backlog: &Backlog) -> String {
     let mut counts = vec![match backlog.waiting {
         Some(count) if backlog.estimated => {

@@ -35,7 +35,8 @@ const COLUMNS: &[&str] = &[
     "topics",
 ];
 
-/// Opens the bucket and runs a `walser backup` command on a runtime of its own. Meanwhile prints warnings about requests that are retried.
+/// Opens the bucket and runs a `walser backup` command on a runtime of its own. Meanwhile prints
+/// warnings about requests that are retried.
 pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     let location = match verb {
         BackupVerb::Create(args) => &args.place,
@@ -68,7 +69,9 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     })
 }
 
-/// Restores the `--topics` into a running cluster, or else the whole cluster into a new data directory. Unless it is a dry run, it holds a lock in the bucket, so that no prune deletes objects meanwhile.
+/// Restores the `--topics` into a running cluster, or else the whole cluster into a new data
+/// directory. Unless it is a dry run, it holds a lock in the bucket, so that no prune deletes
+/// objects meanwhile.
 async fn restore(args: &RestoreArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let restoring = Box::pin(async {
         if args.topics.is_empty() {
@@ -109,7 +112,8 @@ fn print_backup(format: OutputFormat, backup: &Backup, text: &str) -> Result<(),
     )?)
 }
 
-/// Makes a backup of the selected topics and prints its summary. Fails afterwards if the backup is incomplete.
+/// Makes a backup of the selected topics and prints its summary. Fails afterwards if the backup is
+/// incomplete.
 async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     // An empty selection means all topics.
     let topics = if args.topics.iter().any(|pattern| pattern == "*") {
@@ -176,7 +180,8 @@ async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
     Failure::combine(failures)
 }
 
-/// Checks the metadata and every partition of one backup. Fails with a message for each part that is missing or damaged.
+/// Checks the metadata and every partition of one backup. Fails with a message for each part that
+/// is missing or damaged.
 async fn verify(args: &VerifyArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let backup = read_backup(bucket, args.id.as_deref()).await?;
     match backup.image(backup_password().as_deref()) {

@@ -25,7 +25,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most moves that the table lists.
 const LISTED_MOVES_MAX: usize = 50;
 
-/// Sends a command to the balancer, the part of the cluster that moves replicas and leaders between nodes.
+/// Sends a command to the balancer, the part of the cluster that moves replicas and leaders between
+/// nodes.
 pub(super) async fn send_balancer_command(
     connection: &ConnectionArgs,
     command: BalanceCommand,
@@ -66,7 +67,8 @@ async fn fetch_overview(
         .await
 }
 
-/// Returns the addresses of all nodes except `excluded_node`, separated by commas, live nodes first. Fails if the cluster has no such node.
+/// Returns the addresses of all nodes except `excluded_node`, separated by commas, live nodes
+/// first. Fails if the cluster has no such node.
 pub(super) async fn node_addresses(
     admin: &Admin,
     excluded_node: Option<i32>,
@@ -86,7 +88,9 @@ pub(super) async fn node_addresses(
     Ok(Vec::from_iter(others.map(|(broker, _)| broker.address())).join(","))
 }
 
-/// Polls the balancer and shows the progress of its replica moves, until `is_done` accepts its state. Fails if the moves are blocked, or no node responds, for [`STALL_TIMEOUT`]. The moves continue whatever happens to this command.
+/// Polls the balancer and shows the progress of its replica moves, until `is_done` accepts its
+/// state. Fails if the moves are blocked, or no node responds, for [`STALL_TIMEOUT`]. The moves
+/// continue whatever happens to this command.
 pub(super) async fn wait_for_moves(
     connection: &ConnectionArgs,
     addresses: &str,
@@ -156,7 +160,8 @@ pub(super) async fn wait_for_moves(
     }
 }
 
-/// Drains a node, which moves partition leadership away from it, or ends its drain, as `state` says. Prints the node's new state.
+/// Drains a node, which moves partition leadership away from it, or ends its drain, as `state`
+/// says. Prints the node's new state.
 pub(super) async fn set_drain_state(args: &NodeArgs, state: ServiceState) -> Result<(), Failure> {
     let connection = &args.connection;
     let node = args.node;
@@ -201,7 +206,9 @@ pub(super) async fn set_drain_state(args: &NodeArgs, state: ServiceState) -> Res
     }?)
 }
 
-/// Starts a rebalance of the replicas, pauses or resumes the balancer, or only shows the plan, and prints the balancer's state. Waits for a rebalance that it has started, unless `--no-wait` is given.
+/// Starts a rebalance of the replicas, pauses or resumes the balancer, or only shows the plan, and
+/// prints the balancer's state. Waits for a rebalance that it has started, unless `--no-wait` is
+/// given.
 pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let connection = &args.connection;
     if args.pause || args.resume {
@@ -218,7 +225,8 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
         };
         fetch_overview(connection, &connection.bootstrap_server, planned_moves).await?
     } else {
-        // Polls the same node as before, because it already knows of the command, until it has stopped evening out the load.
+        // Polls the same node as before, because it already knows of the command, until it has
+        // stopped evening out the load.
         wait_for_moves(connection, &connection.bootstrap_server, async |overview| {
             !overview.is_evening
         })
@@ -227,8 +235,8 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     Ok(print_overview(&overview, connection.output)?)
 }
 
-/// Waits until every partition of the topic has `factor` replicas and none is moving, or the topic is deleted. Returns at once with
-/// `--no-wait`.
+/// Waits until every partition of the topic has `factor` replicas and none is moving, or the topic
+/// is deleted. Returns at once with `--no-wait`.
 pub(super) async fn wait_for_replication_factor(
     admin: &Admin,
     args: &AlterTopicArgs,
@@ -257,7 +265,8 @@ pub(super) async fn wait_for_replication_factor(
     Ok(())
 }
 
-/// Prints the balancer's state: a table of the nodes, and one of the running and planned replica moves.
+/// Prints the balancer's state: a table of the nodes, and one of the running and planned replica
+/// moves.
 fn print_overview(overview: &BalanceOverview, format: OutputFormat) -> std::io::Result<()> {
     let mut nodes = Rows::new(&[
         "node",

@@ -1,7 +1,8 @@
-//! `walser bench`: the run that reads. [`produce`] has the run that writes, and [`measurements`] the report.
+//! `walser bench`: the run that reads. [`produce`] has the run that writes, and [`measurements`]
+//! the report.
 //!
-//! The load comes from one thread, as from one ordinary client. Ctrl-C ends a run early and still prints
-//! its report. The project's own comparisons use `bench`.
+//! The load comes from one thread, as from one ordinary client. Ctrl-C ends a run early and still
+//! prints its report. The project's own comparisons use `bench`.
 
 mod measurements;
 mod produce;
@@ -25,7 +26,8 @@ pub(crate) async fn run(verb: BenchVerb) -> Result<(), Failure> {
     }
 }
 
-/// Reads a topic from its start, up to `--records` or its present end, and prints the throughput and the latency of the fetches.
+/// Reads a topic from its start, up to `--records` or its present end, and prints the throughput
+/// and the latency of the fetches.
 async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let topic = topics::require_topic(&cluster, &args.topic).await?;

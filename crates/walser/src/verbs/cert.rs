@@ -1,4 +1,5 @@
-//! `walser cert ...` and `walser cluster token`. Except for revocations, they work on a node's files, and need no running broker.
+//! `walser cert ...` and `walser cluster token`. Except for revocations, they work on a node's
+//! files, and need no running broker.
 
 mod authority;
 mod files;
@@ -39,7 +40,8 @@ pub(crate) fn run(verb: CertVerb) -> Result<(), Failure> {
     }
 }
 
-/// Prints a token with which a new node can join the cluster. It is made from the node's certificate authority and address, and expires after `--minutes`.
+/// Prints a token with which a new node can join the cluster. It is made from the node's
+/// certificate authority and address, and expires after `--minutes`.
 pub(super) fn print_join_token(args: &TokenArgs) -> Result<(), Failure> {
     let env = Env::system();
     let NodeSecurityFiles {
@@ -55,7 +57,8 @@ pub(super) fn print_join_token(args: &TokenArgs) -> Result<(), Failure> {
     Ok(output::print(&format!("{token}\n"))?)
 }
 
-/// Gives a node a new key and certificate, for the hosts of its old certificate and for `more_hosts`.
+/// Gives a node a new key and certificate, for the hosts of its old certificate and for
+/// `more_hosts`.
 fn renew(env: &Env, data_dir: &DataDirArgs, more_hosts: Vec<String>) -> Result<(), Failure> {
     let NodeSecurityFiles {
         security_dir,

@@ -44,12 +44,14 @@ pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     }
 }
 
-/// Prints the nodes, the under-replicated partitions and the health findings. Fails if the contacted node still waits for its cluster or reaches no majority of the metadata quorum.
+/// Prints the nodes, the under-replicated partitions and the health findings. Fails if the
+/// contacted node still waits for its cluster or reaches no majority of the metadata quorum.
 async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let node = recover::NodeClient::connect(&args.connection).await;
     let mut health = match &node {
         Ok(node) => node.fetch_health().await,
-        // A failure with several messages has the hint about a node that waits for its cluster. For any other, the usual connection below gives a better message.
+        // A failure with several messages has the hint about a node that waits for its cluster. For
+        // any other, the usual connection below gives a better message.
         Err(failure) if failure.messages.len() > 1 => return node.map(drop),
         Err(_) => None,
     };
@@ -57,7 +59,8 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let is_json = args.connection.output == OutputFormat::Json;
     let node = node.as_ref().ok();
     let mut status = collect_status(args, node, health.as_ref()).await;
-    // A node that has just frozen keeps the requests waiting until the cluster notices it. The status is then out of date, and is collected again.
+    // A node that has just frozen keeps the requests waiting until the cluster notices it. The
+    // status is then out of date, and is collected again.
     if let (Some(node), Some(earlier_health)) = (node, &health)
         && let Some(latest_health) = node.fetch_health().await
         && (latest_health.has_majority, &latest_health.down)
@@ -122,7 +125,8 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 }
 
-/// Fetches the description of the cluster and its health findings, at the same time. `node` and its `health` are `None` for a broker that is not Walser, which has no findings.
+/// Fetches the description of the cluster and its health findings, at the same time. `node` and its
+/// `health` are `None` for a broker that is not Walser, which has no findings.
 async fn collect_status(
     args: &ClusterStatusArgs,
     node: Option<&recover::NodeClient>,
@@ -138,7 +142,8 @@ async fn collect_status(
         describe_cluster(args, node, health).await
     };
     let fetch_findings = async {
-        // The status has to appear even if an unhealthy node cannot respond. The findings in its health report then have to do.
+        // The status has to appear even if an unhealthy node cannot respond. The findings in its
+        // health report then have to do.
         let request = findings::fetch_findings(node?, Some(health?), InsightRequest::Findings);
         let all_findings = env::clock::timeout(FINDINGS_TIMEOUT, request)
             .await
@@ -162,7 +167,8 @@ struct ClusterDescription {
     report: Value,
 }
 
-/// Fetches the nodes, the quorum, the topics and the log directories, and describes them as text and as JSON. `node` and its `health` are `None` for a broker that is not Walser.
+/// Fetches the nodes, the quorum, the topics and the log directories, and describes them as text
+/// and as JSON. `node` and its `health` are `None` for a broker that is not Walser.
 async fn describe_cluster(
     args: &ClusterStatusArgs,
     node: Option<&recover::NodeClient>,
@@ -175,7 +181,8 @@ async fn describe_cluster(
     let topics = admin.list_topics().await?;
     let lacks_majority = health.is_some_and(|health| !health.has_majority);
 
-    // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
+    // Without a majority, dead nodes still count as alive, and asking them would keep the command
+    // waiting.
     let log_dirs = if lacks_majority {
         Vec::new()
     } else {
@@ -185,7 +192,8 @@ async fn describe_cluster(
         quorum.leader = None;
     }
     let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
-    // Only another broker needs these warnings. Walser reports an offline directory among its health findings.
+    // Only another broker needs these warnings. Walser reports an offline directory among its
+    // health findings.
     let offline_dirs = log_dirs
         .iter()
         .filter(|dir| health.is_none() && dir.error.is_some());
@@ -240,7 +248,8 @@ async fn describe_cluster(
     Ok(ClusterDescription { text, report })
 }
 
-/// Returns the nodes that count as alive, but have not described their log directories. Empty if no node has, because the caller may lack the permission.
+/// Returns the nodes that count as alive, but have not described their log directories. Empty if no
+/// node has, because the caller may lack the permission.
 fn find_unresponsive_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32> {
     if log_dirs.is_empty() {
         return Vec::new();
@@ -256,7 +265,8 @@ fn find_unresponsive_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32
         .collect()
 }
 
-/// Fetches the value of the setting `name` from each node that appears in `log_dirs`. The other nodes have just failed to respond, so asking them would only cost time.
+/// Fetches the value of the setting `name` from each node that appears in `log_dirs`. The other
+/// nodes have just failed to respond, so asking them would only cost time.
 async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
     let mut values = BTreeMap::new();
     for node in log_dirs
@@ -272,7 +282,9 @@ async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTre
     values
 }
 
-/// Builds the table of nodes: the state, the role in the metadata quorum, the partition counts and the disk usage of each. `health` is the contacted node's view, and `None` for a broker that is not Walser.
+/// Builds the table of nodes: the state, the role in the metadata quorum, the partition counts and
+/// the disk usage of each. `health` is the contacted node's view, and `None` for a broker that is
+/// not Walser.
 fn node_rows(
     nodes: &ClusterNodes,
     health: Option<&ClusterHealth>,
@@ -292,7 +304,8 @@ fn node_rows(
         }
     }
 
-    // Without a majority, the metadata is out of date, so only the contacted node's own observations count.
+    // Without a majority, the metadata is out of date, so only the contacted node's own
+    // observations count.
     let minority_view = health.filter(|health| !health.has_majority);
     let count = |counts: &BTreeMap<i32, u64>, id: i32| json!(counts.get(&id).copied().unwrap_or(0));
     let mut rows = Rows::new(&[

@@ -36,7 +36,8 @@ pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     }
 }
 
-/// Prints the current settings of the resource that `args` name. Without a resource, prints all known settings with their defaults.
+/// Prints the current settings of the resource that `args` name. Without a resource, prints all
+/// known settings with their defaults.
 async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     let Some((resource_type, name)) = selected_resource(&args.resource) else {
         let mut rows = Rows::new(&["setting", "scope", "type", "default", "change"]);
@@ -65,7 +66,8 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     Ok(rows.print(args.connection.output)?)
 }
 
-/// Prints the documentation of a setting, and its current value: on the topic or broker that `args` name, or else on any running broker.
+/// Prints the documentation of a setting, and its current value: on the topic or broker that `args`
+/// name, or else on any running broker.
 async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     let definitions = config::find_in_all_scopes(&args.key)
         .map_err(|error| Failure::not_found(error.to_string()))?;
@@ -142,7 +144,8 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
 
 /// What a running broker reports for the setting that is being explained.
 enum LiveValues {
-    /// One value for each definition of the setting. A name can be defined for brokers and for topics.
+    /// One value for each definition of the setting. A name can be defined for brokers and for
+    /// topics.
     Known {
         broker: String,
         values: Vec<LiveValue>,
@@ -158,7 +161,8 @@ struct LiveValue {
 }
 
 impl LiveValues {
-    /// Fetches the current values of `definitions` from a broker. A failure becomes a note, because the documentation is useful without a broker.
+    /// Fetches the current values of `definitions` from a broker. A failure becomes a note, because
+    /// the documentation is useful without a broker.
     async fn fetch(args: &ExplainArgs, definitions: &[&'static ConfigKey]) -> LiveValues {
         match LiveValues::try_fetch(args, definitions).await {
             Ok(values) => values,
@@ -198,7 +202,8 @@ impl LiveValues {
         })
     }
 
-    /// Appends each setting's current value to its paragraph of documentation. If no broker has responded, adds the reason as another paragraph.
+    /// Appends each setting's current value to its paragraph of documentation. If no broker has
+    /// responded, adds the reason as another paragraph.
     fn append_to(&self, paragraphs: &mut Vec<String>) {
         match self {
             LiveValues::Known { broker, values } => {
@@ -216,12 +221,15 @@ impl LiveValues {
 }
 
 impl LiveValue {
-    /// Finds the effective value of `key` among a broker's config `entries`. A topic or group setting takes its value from its synonyms, the broker settings that give its default: the first one that is set explicitly wins.
+    /// Finds the effective value of `key` among a broker's config `entries`. A topic or group
+    /// setting takes its value from its synonyms, the broker settings that give its default: the
+    /// first one that is set explicitly wins.
     fn resolve(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> LiveValue {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
-            // An unset key such as log.retention.ms takes its value from a synonym such as log.retention.hours.
+            // An unset key such as log.retention.ms takes its value from a synonym such as
+            // log.retention.hours.
             let has_key_as_first_synonym = |topic_key: &&ConfigKey| {
                 topic_key.synonyms.len() > 1 && topic_key.synonyms[0].name == key.name
             };
@@ -263,7 +271,8 @@ impl LiveValue {
     }
 }
 
-/// Describes in words when the broker acknowledges a record of `topic`, from its durability and flush settings. `None` if the broker reports no known durability.
+/// Describes in words when the broker acknowledges a record of `topic`, from its durability and
+/// flush settings. `None` if the broker reports no known durability.
 async fn describe_acknowledgement(
     cluster: &Cluster,
     topic: &str,
@@ -290,7 +299,8 @@ fn selected_resource(args: &ResourceArgs) -> Option<(i8, String)> {
     }
 }
 
-/// Fetches the value of the setting `key` for many topics in one request. Topics without a value are left out.
+/// Fetches the value of the setting `key` for many topics in one request. Topics without a value
+/// are left out.
 pub(super) async fn fetch_topic_setting(
     cluster: &Cluster,
     topics: &[&str],
@@ -310,7 +320,9 @@ pub(super) async fn fetch_topic_setting(
         .collect())
 }
 
-/// Sends DescribeConfigs for the resources `names`, and returns each name with its entries: the setting `key` or all settings, with their synonyms. With one name, an error for it fails the call. With several, the failed ones are left out.
+/// Sends DescribeConfigs for the resources `names`, and returns each name with its entries: the
+/// setting `key` or all settings, with their synonyms. With one name, an error for it fails the
+/// call. With several, the failed ones are left out.
 async fn describe_configs(
     cluster: &Cluster,
     resource_type: i8,
@@ -388,7 +400,8 @@ fn describe_source(source: i8) -> &'static str {
     }
 }
 
-/// Describes the default of a setting. A topic or group setting without its own default names the broker settings that it inherits.
+/// Describes the default of a setting. A topic or group setting without its own default names the
+/// broker settings that it inherits.
 fn describe_default(key: &ConfigKey) -> Option<String> {
     match key.scope {
         Scope::Broker => key.default.map(str::to_owned),

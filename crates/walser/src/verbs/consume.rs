@@ -1,7 +1,7 @@
 //! `walser topic consume`: prints records as text, in a format, or as lines of JSON.
 //!
-//! In a group, only records that were printed or that `--grep` rejected are committed. A record that
-//! `--max` left unprinted is the group's next one.
+//! In a group, only records that were printed or that `--grep` rejected are committed. A record
+//! that `--max` left unprinted is the group's next one.
 
 mod last;
 pub(super) mod select;
@@ -33,7 +33,8 @@ const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
 /// How long one fetch may wait for records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Prints the records of the selected topics: as a member of `--group`, from the `--last` records on, or from a start position.
+/// Prints the records of the selected topics: as a member of `--group`, from the `--last` records
+/// on, or from a start position.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     let reset = match (args.from, &args.group) {
@@ -111,7 +112,8 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     Ok(leave_result?)
 }
 
-/// The isolation level from `--isolation-level`, or else from `--command-config`. The default is `read_uncommitted`.
+/// The isolation level from `--isolation-level`, or else from `--command-config`. The default is
+/// `read_uncommitted`.
 fn isolation_level(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     match (
         args.isolation_level,
@@ -125,7 +127,9 @@ fn isolation_level(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     }
 }
 
-/// Prints and commits records until `--max`, a signal, or the end of the partitions unless it follows them. At the end, it waits up to [`TRANSACTION_WAIT`] for open transactions that hide further records.
+/// Prints and commits records until `--max`, a signal, or the end of the partitions unless it
+/// follows them. At the end, it waits up to [`TRANSACTION_WAIT`] for open transactions that hide
+/// further records.
 async fn print_all(
     mut printer: RecordPrinter<'_>,
     reader: &mut AnyConsumer,
@@ -174,7 +178,8 @@ impl AnyConsumer {
         }
     }
 
-    /// Commits the group's offsets. First seeks back to `next_offsets`, so that records which were fetched but not printed are not committed. Does nothing without a group.
+    /// Commits the group's offsets. First seeks back to `next_offsets`, so that records which were
+    /// fetched but not printed are not committed. Does nothing without a group.
     async fn commit(
         &mut self,
         next_offsets: BTreeMap<TopicPartition, Offset>,
@@ -188,8 +193,8 @@ impl AnyConsumer {
         member.commit().await
     }
 
-    /// Once all partitions are read as far as possible, returns those that an open transaction blocks, each with its offset. `None`
-    /// while there is more to read.
+    /// Once all partitions are read as far as possible, returns those that an open transaction
+    /// blocks, each with its offset. `None` while there is more to read.
     fn blocked_partitions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         match self {
             AnyConsumer::Standalone(consumer) => consumer.blocked_by_transactions(),
@@ -198,7 +203,8 @@ impl AnyConsumer {
     }
 }
 
-/// Creates a consumer without a group, for the selected partitions of `topics`, starting at `--from`.
+/// Creates a consumer without a group, for the selected partitions of `topics`, starting at
+/// `--from`.
 async fn assigned_consumer(
     args: &ConsumeArgs,
     cluster: &Cluster,
@@ -231,7 +237,8 @@ async fn assigned_consumer(
 /// Offsets this large are rare, and times in seconds since 1970 exceed it.
 const TIMESTAMP_LIKE_OFFSET: i64 = 1_000_000_000;
 
-/// Creates a consumer that starts each partition at `offset`, clamped to the partition's log start and end. Prints a hint if the offset looks like a Unix time.
+/// Creates a consumer that starts each partition at `offset`, clamped to the partition's log start
+/// and end. Prints a hint if the offset looks like a Unix time.
 async fn consumer_at_offset(
     cluster: &Cluster,
     options: ConsumerOptions,
@@ -269,9 +276,11 @@ struct RecordPrinter<'a> {
 }
 
 impl<'a> RecordPrinter<'a> {
-    /// Creates a buffered printer to standard output for the records of `topics`. Its JSON names each record's topic, unless the command line names exactly one topic.
+    /// Creates a buffered printer to standard output for the records of `topics`. Its JSON names
+    /// each record's topic, unless the command line names exactly one topic.
     fn new(args: &'a ConsumeArgs, decoder: Decoder, topics: &[Arc<Topic>]) -> RecordPrinter<'a> {
-        // The shape of the output depends on the command line, and not on what a pattern happens to match.
+        // The shape of the output depends on the command line, and not on what a pattern happens to
+        // match.
         let prints_topic_names = !matches!(topics, [only] if args.topics == [&*only.name]);
         let out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
         let is_terminal = out.get_ref().is_terminal();
@@ -285,8 +294,8 @@ impl<'a> RecordPrinter<'a> {
         }
     }
 
-    /// Prints the records that pass `--grep`, up to `--max`. If `--max` is reached, returns the offset at which each partition of
-    /// `records` has to continue. Otherwise the map is empty.
+    /// Prints the records that pass `--grep`, up to `--max`. If `--max` is reached, returns the
+    /// offset at which each partition of `records` has to continue. Otherwise the map is empty.
     async fn print(
         &mut self,
         records: &[ConsumedRecord],
@@ -328,7 +337,8 @@ impl<'a> RecordPrinter<'a> {
         Ok(next_offsets)
     }
 
-    /// Writes one record: with the `--format` template, as a line of JSON, or as its value after an optional key.
+    /// Writes one record: with the `--format` template, as a line of JSON, or as its value after an
+    /// optional key.
     fn print_one(
         &mut self,
         record: &ConsumedRecord,

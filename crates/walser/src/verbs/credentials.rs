@@ -12,7 +12,8 @@ use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 use crate::cli::Credentials;
 use crate::failure::Failure;
 
-/// Resolves the authentication options and `--command-config`. Returns the `Env` to connect with, whose network uses TLS if needed, and the SASL login if there is one.
+/// Resolves the authentication options and `--command-config`. Returns the `Env` to connect with,
+/// whose network uses TLS if needed, and the SASL login if there is one.
 pub(crate) fn resolve(
     credentials: &Credentials,
     password: Option<Secret>,
@@ -43,7 +44,9 @@ impl From<ClientSettingsError> for Failure {
     }
 }
 
-/// Returns an `Env` whose connections authenticate as a cluster node, with the certificate `--cert`. Without `--ca`, it trusts the `ca.pem` beside that file. Returns `None` without `--cert`, or with `--user`.
+/// Returns an `Env` whose connections authenticate as a cluster node, with the certificate
+/// `--cert`. Without `--ca`, it trusts the `ca.pem` beside that file. Returns `None` without
+/// `--cert`, or with `--user`.
 pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<Env>, Failure> {
     let (Some(cert), None) = (&credentials.cert, &credentials.user) else {
         return Ok(None);
@@ -60,7 +63,8 @@ pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<E
     Ok(Some(dial_as_node(&env, &tls)?))
 }
 
-/// The password in the environment. There is no option for it, because other users can see a command line.
+/// The password in the environment. There is no option for it, because other users can see a
+/// command line.
 pub(crate) fn password_from_env() -> Option<Secret> {
     std::env::var("WALSER_PASSWORD")
         .ok()

@@ -1,4 +1,5 @@
-//! A record's key and value as their schemas give them. A build without the registry decodes nothing.
+//! A record's key and value as their schemas give them. A build without the registry decodes
+//! nothing.
 
 pub(crate) mod parts;
 

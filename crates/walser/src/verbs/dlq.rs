@@ -1,4 +1,5 @@
-//! `walser dlq list|show|redrive|discard`, over the dead-letter topics of share groups (KIP-1191) and of AMQP.
+//! `walser dlq list|show|redrive|discard`, over the dead-letter topics of share groups (KIP-1191)
+//! and of AMQP.
 
 mod batch;
 mod reader;
@@ -46,7 +47,8 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
     }
 }
 
-/// Prints the number and the time span of the dead letters for each dead-letter topic, group and source topic.
+/// Prints the number and the time span of the dead letters for each dead-letter topic, group and
+/// source topic.
 async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let node = NodeClient::connect(&args.connection).await?;
@@ -82,7 +84,8 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
         }
 
         let topic = || json!(target.topic);
-        // An empty topic gets a row, except an AMQP queue that only receives delayed messages by their expiry: that is no dead-letter topic.
+        // An empty topic gets a row, except an AMQP queue that only receives delayed messages by
+        // their expiry: that is no dead-letter topic.
         let is_listed =
             !args.topics.is_empty() || !dead_letters.unfiltered.treats_expired_as_settled;
         if counts.is_empty() && is_listed {
@@ -115,7 +118,9 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
     Ok(rows.print(args.connection.output)?)
 }
 
-/// Returns the names of all dead-letter topics: those behind AMQP's dead-letter exchanges, and those with the setting [`DLQ_ENABLE_KEY`]. Warns if the user may not see the settings of some topics.
+/// Returns the names of all dead-letter topics: those behind AMQP's dead-letter exchanges, and
+/// those with the setting [`DLQ_ENABLE_KEY`]. Warns if the user may not see the settings of some
+/// topics.
 async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<String>, Failure> {
     let admin = Admin::new(cluster);
     let mut names = amqp_dead_letter_topics(node).await;
@@ -147,7 +152,8 @@ async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<
     Ok(names.into_iter().collect())
 }
 
-/// Prints up to `--max` dead letters of a topic, each with the key and the value of its original record.
+/// Prints up to `--max` dead letters of a topic, each with the key and the value of its original
+/// record.
 async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let node = NodeClient::connect(&args.connection).await?;
@@ -214,7 +220,8 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Converts a dead letter to JSON. `original` is the record that failed, or `None` if that is deleted. A dead letter is settled once it was redriven or discarded.
+/// Converts a dead letter to JSON. `original` is the record that failed, or `None` if that is
+/// deleted. A dead letter is settled once it was redriven or discarded.
 fn dead_letter_json(dead_letter: &DeadLetter, original: Option<&ConsumedRecord>) -> Value {
     let record = original.map(|record| {
         let mut object = Map::new();
@@ -267,8 +274,8 @@ pub(super) fn preview_bytes(bytes: Option<&Bytes>) -> Value {
     })
 }
 
-/// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker, which does not
-/// understand the request.
+/// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker,
+/// which does not understand the request.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 async fn amqp_dead_letter_topics(node: &NodeClient) -> BTreeSet<String> {
     node.call_admin(amqp::admin::request::AmqpRequest::TopicsOfDeadLetters)

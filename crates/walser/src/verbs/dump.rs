@@ -20,8 +20,8 @@ use crate::failure::Failure;
 /// them, but it stops a decompression bomb.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 
-/// Prints the entries of one file of a log directory, and with `--records` the records of its intact batches. Fails afterwards if any entry
-/// is damaged.
+/// Prints the entries of one file of a log directory, and with `--records` the records of its
+/// intact batches. Fails afterwards if any entry is damaged.
 pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let disk = Env::system().disk;
     let entries = log::dump::open(&*disk, &args.file).map_err(|error| open_failure(&error))?;
@@ -133,7 +133,8 @@ fn batch_json(batch: &BatchEntry) -> Value {
     })
 }
 
-/// Reads the batch that `entry` describes from `file`, and writes each of its records as a line of JSON.
+/// Reads the batch that `entry` describes from `file`, and writes each of its records as a line of
+/// JSON.
 fn print_records(
     args: &DumpArgs,
     file: &Arc<dyn File>,

@@ -22,8 +22,8 @@ use crate::verbs::{StopSignals, connect};
 /// A file for a bucket is in memory during its upload.
 const UPLOAD_BYTES_MAX: u64 = 512 << 20;
 
-/// Exports a topic to files in a local directory or an S3 bucket, with a progress bar, and prints a summary. Files for a bucket pass
-/// through a temporary directory.
+/// Exports a topic to files in a local directory or an S3 bucket, with a progress bar, and prints a
+/// summary. Files for a bucket pass through a temporary directory.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = output_format(args)?;
@@ -111,7 +111,8 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         bar.finish_and_clear();
     }
     if url.is_some() {
-        // The temporary directory has only empty files by now, so a failure to delete it does not matter.
+        // The temporary directory has only empty files by now, so a failure to delete it does not
+        // matter.
         let _ = cluster.env().disk.remove_dir_all(&options.output_root);
     }
 
@@ -143,7 +144,8 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     }
 }
 
-/// Combines `--format` and `--compression`. Parquet uses Snappy by default, and NDJSON cannot be compressed.
+/// Combines `--format` and `--compression`. Parquet uses Snappy by default, and NDJSON cannot be
+/// compressed.
 fn output_format(args: &ExportArgs) -> Result<Format, Failure> {
     Ok(match (args.format, args.compression) {
         (FileFormat::Ndjson, None | Some(FileCompression::None)) => Format::Ndjson,
@@ -160,7 +162,8 @@ fn output_format(args: &ExportArgs) -> Result<Format, Failure> {
     })
 }
 
-/// Prints the totals of an export, and warns of records that could not be decoded. The advice depends on whether `schemas` has found a schema registry.
+/// Prints the totals of an export, and warns of records that could not be decoded. The advice
+/// depends on whether `schemas` has found a schema registry.
 fn print_summary(
     args: &ExportArgs,
     totals: &Progress,
@@ -229,7 +232,8 @@ struct ExportSchemas {
 }
 
 impl SchemaSource for ExportSchemas {
-    /// Fetches a schema by its id or GUID. On a failure, remembers the exit code, and tells the export whether a retry may help.
+    /// Fetches a schema by its id or GUID. On a failure, remembers the exit code, and tells the
+    /// export whether a retry may help.
     async fn schema(&self, schema_id: SchemaId) -> Result<Option<Arc<Schema>>, RegistryError> {
         self.cache.schema(schema_id).await.map_err(|failure| {
             self.last_failure_kind.set(failure.kind);
@@ -245,7 +249,8 @@ impl SchemaSource for ExportSchemas {
 
     /// Whether the schema `id` is registered under a subject for this topic's values.
     async fn is_of_topic(&self, id: i32) -> bool {
-        // The subjects of a topic are TOPIC-key, TOPIC-value, and TOPIC-NAME for the name of a record.
+        // The subjects of a topic are TOPIC-key, TOPIC-value, and TOPIC-NAME for the name of a
+        // record.
         let is_value_subject = |subject: &String| {
             let rest = subject
                 .strip_prefix(&self.topic)

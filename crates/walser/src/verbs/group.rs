@@ -57,7 +57,8 @@ async fn list(args: &ListGroupsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.connection.output)?)
 }
 
-/// Prints the state, the members and the offsets of each named group. A failure for one group does not stop the others.
+/// Prints the state, the members and the offsets of each named group. A failure for one group does
+/// not stop the others.
 async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let mut failures = Vec::new();
@@ -86,7 +87,8 @@ async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
     Failure::combine(failures)
 }
 
-/// Formats a group for `walser group describe`: its state and type, followed by the tables of its members and offsets.
+/// Formats a group for `walser group describe`: its state and type, followed by the tables of its
+/// members and offsets.
 fn format_group(group: &GroupDescription, members: &Rows, offsets: &Rows) -> String {
     let mut text = format!(
         "group     {}\nstate     {}\nkind      {}\n",
@@ -111,7 +113,8 @@ fn format_group(group: &GroupDescription, members: &Rows, offsets: &Rows) -> Str
     text
 }
 
-/// Fetches one group. Returns its description, the table of its members, and the table of its offsets.
+/// Fetches one group. Returns its description, the table of its members, and the table of its
+/// offsets.
 async fn describe_group(
     connection: &ConnectionArgs,
     cluster: &Cluster,
@@ -127,7 +130,8 @@ async fn describe_group(
     Ok((group, members, offsets))
 }
 
-/// Builds the table of a group's members, with their partitions, or with their tasks in a streams group.
+/// Builds the table of a group's members, with their partitions, or with their tasks in a streams
+/// group.
 fn member_rows(group: &GroupDescription) -> Rows {
     let has_tasks = group.kind == GroupKind::Streams;
     let mut rows = Rows::new(if has_tasks {
@@ -165,7 +169,9 @@ fn member_rows(group: &GroupDescription) -> Rows {
     rows
 }
 
-/// Builds a table with the offset, the log end offset and the lag of `group` in each partition that it has an offset or a member for. The offset of a share group is its start offset, and it shows a count of members.
+/// Builds a table with the offset, the log end offset and the lag of `group` in each partition that
+/// it has an offset or a member for. The offset of a share group is its start offset, and it shows
+/// a count of members.
 async fn offset_rows(
     connection: &ConnectionArgs,
     admin: &Admin,
@@ -226,7 +232,8 @@ async fn offset_rows(
     Ok(rows)
 }
 
-/// Resets the offsets of a group without active members, and prints the old and the new ones. Asks for confirmation if that skips unconsumed messages.
+/// Resets the offsets of a group without active members, and prints the old and the new ones. Asks
+/// for confirmation if that skips unconsumed messages.
 async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
@@ -299,7 +306,8 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the partitions whose offsets `group seek` resets: those that the arguments name, or else all in `current_offsets`.
+/// Returns the partitions whose offsets `group seek` resets: those that the arguments name, or else
+/// all in `current_offsets`.
 async fn partitions_to_seek(
     args: &SeekArgs,
     cluster: &Cluster,
@@ -346,7 +354,8 @@ async fn partitions_to_seek(
     Ok(topic_partitions.into_iter().collect())
 }
 
-/// Resolves `target` into a new offset for each partition, clamped to the partition's log start and end. A relative move skips the partitions that have no offset in `current_offsets`.
+/// Resolves `target` into a new offset for each partition, clamped to the partition's log start and
+/// end. A relative move skips the partitions that have no offset in `current_offsets`.
 async fn resolve_new_offsets(
     target: SeekTarget,
     admin: &Admin,
@@ -403,8 +412,8 @@ async fn resolve_new_offsets(
     Ok(new_offsets)
 }
 
-/// Deletes the named groups, after a warning about the messages that they have not consumed. A failure for one group does not stop the
-/// others.
+/// Deletes the named groups, after a warning about the messages that they have not consumed. A
+/// failure for one group does not stop the others.
 async fn delete(args: &DeleteGroupsArgs, consent: LossConsent) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);

@@ -1,7 +1,7 @@
 //! `walser import`: copies the data of a stopped Kafka broker into a new data directory.
 //!
-//! The new directory is built as `DIR.importing` and renamed when it is complete, so an interrupted import leaves only
-//! `DIR.importing`, which can be deleted.
+//! The new directory is built as `DIR.importing` and renamed when it is complete, so an interrupted
+//! import leaves only `DIR.importing`, which can be deleted.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,8 @@ use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, format_count};
 
-/// Copies the topics in Kafka's log directories into a new data directory, after it has checked the free space and the logs.
+/// Copies the topics in Kafka's log directories into a new data directory, after it has checked the
+/// free space and the logs.
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
@@ -83,7 +84,8 @@ impl From<ImportError> for Failure {
     }
 }
 
-/// Expands the `--from` arguments into directories. An argument may be a comma-separated list, such as the value of `log.dirs`, unless a directory has that very name.
+/// Expands the `--from` arguments into directories. An argument may be a comma-separated list, such
+/// as the value of `log.dirs`, unless a directory has that very name.
 fn expand_dir_lists(disk: &dyn Disk, arguments: &[PathBuf]) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
     for dir in arguments {

@@ -31,7 +31,8 @@ async fn fetch_view<T: DeserializeOwned>(
         .await
 }
 
-/// Prints `view` as JSON or `rows` as a table. Warns if some nodes have not responded, so that the view may be incomplete.
+/// Prints `view` as JSON or `rows` as a table. Warns if some nodes have not responded, so that the
+/// view may be incomplete.
 fn print_view(
     connection: &ConnectionArgs,
     view: &impl Serialize,
@@ -143,8 +144,8 @@ pub(crate) async fn run_connection(verb: ConnectionVerb) -> Result<(), Failure> 
     print_page(&page, &listing, &rows)
 }
 
-/// Prints a page of the backlogs: how many messages each consumer has not finished. With `--peek`, prints the unsettled messages of one
-/// consumer instead.
+/// Prints a page of the backlogs: how many messages each consumer has not finished. With `--peek`,
+/// prints the unsettled messages of one consumer instead.
 #[env::boxed(?Send)]
 pub(crate) async fn run_backlog(args: BacklogArgs) -> Result<(), Failure> {
     let BacklogArgs {
@@ -233,7 +234,8 @@ pub(crate) async fn run_backlog(args: BacklogArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the oldest messages that a consumer has not acknowledged yet, for `backlog --peek`. Each is either waiting, or held: delivered and in flight.
+/// Prints the oldest messages that a consumer has not acknowledged yet, for `backlog --peek`. Each
+/// is either waiting, or held: delivered and in flight.
 async fn peek_backlog(query: peek::ViewQuery, connection: &ConnectionArgs) -> Result<(), Failure> {
     let listing: Listing<insight::Unsettled> =
         fetch_view(connection, InsightRequest::Peek(query)).await?;
@@ -340,7 +342,8 @@ pub(super) async fn list_drops(args: DropsArgs) -> Result<(), Failure> {
     print_page(&page, &listing, &rows)
 }
 
-/// Searches for a message by its key or id, and prints its present delivery state for each consumer. The JSON is a list of events, like that of a recorded trace.
+/// Searches for a message by its key or id, and prints its present delivery state for each
+/// consumer. The JSON is a list of events, like that of a recorded trace.
 #[env::boxed(?Send)]
 pub(super) async fn trace_current_state(args: &TraceMessageArgs) -> Result<(), Failure> {
     let connection = &args.span.connection;

@@ -1,7 +1,8 @@
-//! A file outside the data directory that says: this directory belongs to a cluster of several nodes.
+//! A file outside the data directory that says: this directory belongs to a cluster of several
+//! nodes.
 //!
-//! An empty directory cannot tell a first start from a lost disk. Without the marker, the first node of a cluster would found a second
-//! one, and acknowledge records that its cluster never gets.
+//! An empty directory cannot tell a first start from a lost disk. Without the marker, the first
+//! node of a cluster would found a second one, and acknowledge records that its cluster never gets.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,9 @@ pub(super) struct MemberMarker {
 }
 
 impl MemberMarker {
-    /// Locates the marker file for this node's data directory, in the user's XDG state directory. The file records that the data directory belongs to a cluster of several nodes, and its name is a hash of that path. Returns `None` if the user has no home.
+    /// Locates the marker file for this node's data directory, in the user's XDG state directory.
+    /// The file records that the data directory belongs to a cluster of several nodes, and its name
+    /// is a hash of that path. Returns `None` if the user has no home.
     pub(super) fn locate(env: &Env, config: &BrokerConfig) -> Option<MemberMarker> {
         let state_dir = std::env::var_os("XDG_STATE_HOME")
             .filter(|dir| !dir.is_empty())
@@ -37,7 +40,9 @@ impl MemberMarker {
         })
     }
 
-    /// Rejects a start that would bootstrap a new cluster in an empty data directory, if the marker file shows that the directory has belonged to a cluster of several nodes. That means a lost disk, and the node would form a second cluster.
+    /// Rejects a start that would bootstrap a new cluster in an empty data directory, if the marker
+    /// file shows that the directory has belonged to a cluster of several nodes. That means a lost
+    /// disk, and the node would form a second cluster.
     pub(super) fn check_not_lost_disk(&self, config: &BrokerConfig) -> Result<(), Failure> {
         let would_bootstrap = config.cluster_join.is_empty()
             && Quorum::is_empty(&self.env, &self.data_dir.join(METADATA_DIR));
@@ -51,7 +56,8 @@ impl MemberMarker {
         )))
     }
 
-    /// Keeps the marker file up to date: removes it while the node is alone, and writes it once the cluster has several nodes. Never returns.
+    /// Keeps the marker file up to date: removes it while the node is alone, and writes it once the
+    /// cluster has several nodes. Never returns.
     pub(super) async fn maintain(&self, quorum: &Quorum) -> std::convert::Infallible {
         if quorum.is_alone() {
             self.remove();
@@ -63,7 +69,8 @@ impl MemberMarker {
         let result = disk
             .create_dir_all(self.path.parent().unwrap_or(&self.path))
             .and_then(|()| disk.replace(&self.path, content.as_bytes()));
-        // Not fatal: the marker is only a safeguard, and a node with `--join` bootstraps no cluster in any case.
+        // Not fatal: the marker is only a safeguard, and a node with `--join` bootstraps no cluster
+        // in any case.
         if let Err(error) = result {
             tracing::info!(file = %self.path.display(), %error, "cannot mark this node as a member; after the loss of its disk, start it with --join");
         }

@@ -1,5 +1,5 @@
-//! `walser message find|trace`. A node looks a key or an id up in the topic's index. Any other search is a scan, which the
-//! time index narrows.
+//! `walser message find|trace`. A node looks a key or an id up in the topic's index. Any other
+//! search is a scan, which the time index narrows.
 
 mod indexed;
 
@@ -92,7 +92,8 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the recorded events of a message from the trace topic. Shows the message's present state instead with `--now` or `--topic`, or if no events can be read and no time range is given.
+/// Prints the recorded events of a message from the trace topic. Shows the message's present state
+/// instead with `--now` or `--topic`, or if no events can be read and no time range is given.
 async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     if args.now || args.topic.is_some() {
         return super::insight::trace_current_state(args).await;
@@ -148,9 +149,11 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     Ok(rows.print(args.span.connection.output)?)
 }
 
-/// Returns up to `max` committed records of `target` within `search_range` that `is_match` accepts, ordered by time. Fails if there are none.
+/// Returns up to `max` committed records of `target` within `search_range` that `is_match` accepts,
+/// ordered by time. Fails if there are none.
 ///
-/// With a `term`, which is a key or a message id, it tries the topic's key index before a scan. So every record that `is_match` accepts must have that term.
+/// With a `term`, which is a key or a message id, it tries the topic's key index before a scan. So
+/// every record that `is_match` accepts must have that term.
 async fn search_topic(
     target: &TopicSelector,
     search_range: &SearchRangeArgs,
@@ -227,7 +230,8 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
     record.key.as_deref() == Some(key.as_bytes())
 }
 
-/// The message id of a record: the one in its headers, or else the one that is derived from its partition, offset and time.
+/// The message id of a record: the one in its headers, or else the one that is derived from its
+/// partition, offset and time.
 fn message_id(record: &ConsumedRecord) -> String {
     let derived = || {
         derived_id(
@@ -258,7 +262,8 @@ fn preview_text(text: &str) -> Value {
     preview_bytes(Some(&text.to_owned().into()))
 }
 
-/// Builds the JSON document of a message: its position, id, key, value and headers, together with their `decoded` form.
+/// Builds the JSON document of a message: its position, id, key, value and headers, together with
+/// their `decoded` form.
 fn message_document(record: &ConsumedRecord, decoded: DecodedRecord) -> RecordDocument {
     let coordinates = [
         ("partition", record.partition.into()),

@@ -17,7 +17,8 @@ use crate::cli::mirror::{MirrorArgs, MirrorVerb, ReverseArgs, SelectionArgs, Sou
 use crate::failure::Failure;
 use crate::output::{self, Rows, escape_control_chars};
 
-/// Runs a `walser mirror` subcommand. A mirror copies another cluster's topics with the same offsets.
+/// Runs a `walser mirror` subcommand. A mirror copies another cluster's topics with the same
+/// offsets.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
     match verb {
@@ -94,7 +95,8 @@ fn source_name(args: &SourceArgs) -> String {
         .unwrap_or_else(|| args.mirror.name.clone())
 }
 
-/// Applies the command-line options to `current`, the mirror's selection of what to copy. Options that are not given keep their value.
+/// Applies the command-line options to `current`, the mirror's selection of what to copy. Options
+/// that are not given keep their value.
 fn apply_selection_args(args: SelectionArgs, current: Choice) -> Choice {
     let patterns_or = |option: Option<Vec<String>>, unchanged| {
         option.map_or(unchanged, |patterns| {
@@ -117,7 +119,8 @@ fn apply_selection_args(args: SelectionArgs, current: Choice) -> Choice {
     }
 }
 
-/// Returns the name of the mirror that keeps a topic read-only. `None` also from a broker that knows no mirrors.
+/// Returns the name of the mirror that keeps a topic read-only. `None` also from a broker that
+/// knows no mirrors.
 pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
     let node = cluster.connect_to_any().await.ok()?;
     // Only a Walser node of this feature level or a later one is asked.
@@ -134,7 +137,8 @@ pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<St
     .ok()?
 }
 
-/// Sends a request that changes a mirror, and prints a line such as "paused the mirror NAME". `outcome` is its first word.
+/// Sends a request that changes a mirror, and prints a line such as "paused the mirror NAME".
+/// `outcome` is its first word.
 async fn send_change(
     mirror: &MirrorArgs,
     request: MirrorRequest,
@@ -151,11 +155,13 @@ async fn send_change(
     )?)
 }
 
-/// Turns this former source cluster into a mirror of the promoted cluster. First shows how many records of each partition were never copied and would be quarantined, and asks for confirmation.
+/// Turns this former source cluster into a mirror of the promoted cluster. First shows how many
+/// records of each partition were never copied and would be quarantined, and asks for confirmation.
 async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
     let MirrorArgs { name, connection } = &args.of.mirror;
     let request = |applies| MirrorRequest::Reverse(name.clone(), source_name(&args.of), applies);
-    // With `false`, the broker changes nothing, and only reports the offset up to which each partition was copied.
+    // With `false`, the broker changes nothing, and only reports the offset up to which each
+    // partition was copied.
     let copied_ends: Vec<(String, i32, i64)> = call_mirror_api(connection, request(false)).await?;
     let queries = Vec::from_iter(copied_ends.iter().map(|(topic, partition, _)| {
         (

@@ -1,6 +1,7 @@
 //! Builds the data directory of a new single-node cluster, for an import or a restore.
 //!
-//! It is built under another name and renamed when it is complete, so an interruption leaves nothing that a node would open.
+//! It is built under another name and renamed when it is complete, so an interruption leaves
+//! nothing that a node would open.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -70,7 +71,8 @@ impl NewDataDir<'_> {
             .or_else(|_| std::path::absolute(self.path))
     }
 
-    /// Checks that nothing would be overwritten: the data directory can be created, and no unfinished one is left over from an interrupted import or restore.
+    /// Checks that nothing would be overwritten: the data directory can be created, and no
+    /// unfinished one is left over from an interrupted import or restore.
     pub(super) fn check_unused(&self, disk: &dyn Disk) -> Result<(), Failure> {
         self.check_final_path(disk)?;
         let temporary_dir = self.temporary_path()?;
@@ -85,12 +87,15 @@ impl NewDataDir<'_> {
         }
     }
 
-    /// Checks that the data directory can be created by renaming the unfinished one: its path has no comma, it is empty or missing, and it is no mount point. An unfinished one may exist, so that work can go on in it.
+    /// Checks that the data directory can be created by renaming the unfinished one: its path has
+    /// no comma, it is empty or missing, and it is no mount point. An unfinished one may exist, so
+    /// that work can go on in it.
     pub(super) fn check_final_path(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let data_dir = self.path;
         let BuildKind { article, noun, .. } = self.kind;
 
-        // `start` would take a path with a comma as a list of directories, and bootstrap an empty cluster there.
+        // `start` would take a path with a comma as a list of directories, and bootstrap an empty
+        // cluster there.
         if data_dir.as_os_str().as_encoded_bytes().contains(&b',') {
             return Err(Failure::usage(format!(
                 "{article} {noun} creates one data directory, whose path has no comma; add others at the start"
@@ -131,7 +136,8 @@ impl NewDataDir<'_> {
             .map_err(to_failure)
     }
 
-    /// Bootstraps a single-node cluster in `dir`, applies `operations` to its metadata, and renames the directory from its temporary to its final name.
+    /// Bootstraps a single-node cluster in `dir`, applies `operations` to its metadata, and renames
+    /// the directory from its temporary to its final name.
     pub(super) async fn finish(
         &self,
         env: &Env,
@@ -185,7 +191,8 @@ impl NewDataDir<'_> {
         dir.close().map_err(to_failure)?;
         drop(dir);
         let data_dir = self.resolved_path()?;
-        // Synced before the rename, so that a crash never leaves an incomplete directory under the final name.
+        // Synced before the rename, so that a crash never leaves an incomplete directory under the
+        // final name.
         disk.sync_all(&temporary_dir)?;
         disk.rename(&temporary_dir, &data_dir)?;
         Ok(data_dir

@@ -12,7 +12,8 @@ use crate::failure::{Failure, FailureKind};
 use crate::output::{self, Rows, escape_control_chars};
 use crate::verbs::{StopSignals, client_settings};
 
-/// Runs a `walser outbox` subcommand, which relays the rows of a PostgreSQL outbox table to a broker.
+/// Runs a `walser outbox` subcommand, which relays the rows of a PostgreSQL outbox table to a
+/// broker.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: OutboxVerb) -> Result<(), Failure> {
     match verb {
@@ -72,8 +73,8 @@ fn database_address(args: &OutboxArgs) -> Result<DatabaseAddress, Failure> {
     Ok(DatabaseAddress::parse(&url, is_public, env_variable)?)
 }
 
-/// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The URL is parsed only if it names a
-/// schema, because `init --print` needs none.
+/// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The
+/// URL is parsed only if it names a schema, because `init --print` needs none.
 fn outbox_table(args: &OutboxArgs) -> Result<OutboxTable, Failure> {
     let schema = match &args.schema {
         None if database_url(args).is_some_and(|text| text.to_lowercase().contains("schema=")) => {
@@ -154,7 +155,8 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.recv())).await?)
 }
 
-/// Prints whether an outbox table has a running relay and its trigger, how many rows wait, and the rows that the broker has rejected. Rows behind a rejected one with the same key are blocked.
+/// Prints whether an outbox table has a running relay and its trigger, how many rows wait, and the
+/// rows that the broker has rejected. Rows behind a rejected one with the same key are blocked.
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let database = open_database(&args.shown.outbox).await?;
     let Status {

@@ -60,8 +60,8 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
-/// Sends each line of standard input as a record, and reports how many were acknowledged. Stops at the first invalid line, failure or
-/// signal.
+/// Sends each line of standard input as a record, and reports how many were acknowledged. Stops at
+/// the first invalid line, failure or signal.
 async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let clock = &cluster.env().clock;
@@ -162,7 +162,8 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
-/// Prints how many records were `delivered`. The JSON output also has their size and the time taken.
+/// Prints how many records were `delivered`. The JSON output also has their size and the time
+/// taken.
 fn print_summary(
     args: &ProduceArgs,
     delivered: u64,
@@ -234,7 +235,8 @@ enum StopReason {
     SendFailed(ClientError),
 }
 
-/// Builds the failure for an invalid line, after `delivered` records were sent. Its exit code tells a script whether it may simply send the corrected input again.
+/// Builds the failure for an invalid line, after `delivered` records were sent. Its exit code tells
+/// a script whether it may simply send the corrected input again.
 fn invalid_input(reason: &str, delivered: u64) -> Failure {
     match delivered {
         0 => Failure::usage(format!("{reason}; nothing was sent")),
@@ -252,7 +254,8 @@ fn invalid_input(reason: &str, delivered: u64) -> Failure {
     }
 }
 
-/// Waits for the acknowledgement of each record, until the first failure. Returns the number of acknowledged records, and that failure.
+/// Waits for the acknowledgement of each record, until the first failure. Returns the number of
+/// acknowledged records, and that failure.
 async fn count_acks(mut receiver: mpsc::Receiver<Vec<Delivery>>) -> (u64, Option<ClientError>) {
     let mut delivered = 0;
     while let Some(deliveries) = receiver.recv().await {
@@ -284,7 +287,8 @@ impl InputProgress {
         }
     }
 
-    /// Shows the bytes and records read so far. The bar appears only after [`PROGRESS_DELAY`], so that short runs show none.
+    /// Shows the bytes and records read so far. The bar appears only after [`PROGRESS_DELAY`], so
+    /// that short runs show none.
     fn update(&mut self, now: Duration, bytes: u64, records: u64) {
         if !self.is_enabled || now.saturating_sub(self.start_time) < PROGRESS_DELAY {
             return;

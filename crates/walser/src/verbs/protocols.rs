@@ -1,7 +1,8 @@
 //! The list of the protocols' commands.
 //!
-//! Each protocol has its verbs in `protocols/NAME.rs`, and their arguments in `protocols/NAME/args.rs`.
-//! `importing` and `subscription` have the code that several protocols share.
+//! Each protocol has its verbs in `protocols/NAME.rs`, and their arguments in
+//! `protocols/NAME/args.rs`. `importing` and `subscription` have the code that several protocols
+//! share.
 
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 mod amqp;
@@ -24,7 +25,8 @@ use clap::Subcommand;
 
 use crate::failure::Failure;
 
-// These commands appear at the top level of `walser --help`, in this order. A doc comment here would become a help text.
+// These commands appear at the top level of `walser --help`, in this order. A doc comment here
+// would become a help text.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProtocolVerb {
     /// Show and change the exchanges, bindings and queues of AMQP and STOMP.

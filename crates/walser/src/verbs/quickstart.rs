@@ -1,5 +1,5 @@
-//! `walser quickstart`: starts a broker, sends records through a topic, reads them back through a consumer
-//! group, and reports how fast that was.
+//! `walser quickstart`: starts a broker, sends records through a topic, reads them back through a
+//! consumer group, and reports how fast that was.
 
 mod failover;
 mod nodes;
@@ -68,8 +68,8 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     }
 }
 
-/// Runs the quickstart with one broker. Returns `Ok(Some(reason))` if the broker did not start, so that the caller can try another port
-/// or directory.
+/// Runs the quickstart with one broker. Returns `Ok(Some(reason))` if the broker did not start, so
+/// that the caller can try another port or directory.
 fn run_one_broker(
     args: &QuickstartArgs,
     dir: &Path,
@@ -145,7 +145,8 @@ fn run_one_broker(
     result.map(|()| None)
 }
 
-/// Builds the settings of the quickstart's broker, which has its data in `dir` and listens on `port` of the loopback address.
+/// Builds the settings of the quickstart's broker, which has its data in `dir` and listens on
+/// `port` of the loopback address.
 fn quickstart_config(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     let mut errors = Vec::new();
@@ -172,7 +173,8 @@ fn quickstart_config(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     BrokerConfig::from_settings(settings).map_err(|errors| Failure::invalid_settings(&errors))
 }
 
-/// Appends advice to the message of a failed start: to take another port, or another data directory.
+/// Appends advice to the message of a failed start: to take another port, or another data
+/// directory.
 fn add_start_advice(port: u16, failure: Failure) -> Failure {
     let advice = match failure.kind {
         FailureKind::AddressInUse => format!(
@@ -255,7 +257,8 @@ async fn send_records(cluster: &Cluster, run_id: u64, count: u64) -> Result<(), 
             .with_key(format!("key-{}", index % 1000));
         let delivery = producer.send(record).await?;
 
-        // Checks every delivery, so that no failure goes unnoticed. Waiting for only the older half keeps records in flight.
+        // Checks every delivery, so that no failure goes unnoticed. Waiting for only the older half
+        // keeps records in flight.
         pending.push(delivery);
         if pending.len() == 10_000 {
             for delivery in pending.drain(..5_000) {
@@ -271,7 +274,8 @@ async fn send_records(cluster: &Cluster, run_id: u64, count: u64) -> Result<(), 
     Ok(())
 }
 
-/// Consumes through the group until it has seen `count` records whose values begin with `run_id`. Fails after [`READ_TIMEOUT`].
+/// Consumes through the group until it has seen `count` records whose values begin with `run_id`.
+/// Fails after [`READ_TIMEOUT`].
 async fn read_back(cluster: &Cluster, run_id: u64, count: u64) -> Result<(), Failure> {
     let mut consumer = GroupConsumer::new(cluster, &[TOPIC], GroupOptions::new(GROUP));
     let prefix = format!("{run_id:016x}");
@@ -298,9 +302,11 @@ async fn read_back(cluster: &Cluster, run_id: u64, count: u64) -> Result<(), Fai
     Ok(consumer.close().await?)
 }
 
-/// Formats the line that reports how fast `count` records were sent or read. `detail` ends the line.
+/// Formats the line that reports how fast `count` records were sent or read. `detail` ends the
+/// line.
 fn format_throughput(verb: &str, count: u64, elapsed: Duration, detail: &str) -> String {
-    // At least a microsecond, to avoid a division by zero. The precision of a float suffices for display.
+    // At least a microsecond, to avoid a division by zero. The precision of a float suffices for
+    // display.
     let seconds = elapsed.as_secs_f64().max(1e-6);
     let per_second = Duration::from_secs(count).div_f64(seconds).as_secs();
     let megabytes = count as f64 * VALUE_BYTES as f64 / 1e6;

@@ -21,8 +21,8 @@ pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
     }
 }
 
-/// Sets the given quotas of a user, a client id or an IP address, and prints all quotas of that entity. The wildcard names the default
-/// entity.
+/// Sets the given quotas of a user, a client id or an IP address, and prints all quotas of that
+/// entity. The wildcard names the default entity.
 async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let entity_args = [
         ("user", &args.name),
@@ -46,7 +46,8 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
         .filter_map(|(kind, limit)| Some((kind, limit?.0)))
         .collect();
     let is_removal = rates.iter().all(|(_, rate)| rate.is_none());
-    // Both forms normalize the names, so that `*` means the default entity. Only a new quota is also validated.
+    // Both forms normalize the names, so that `*` means the default entity. Only a new quota is
+    // also validated.
     let entity = if is_removal {
         typed_entity.normalized()
     } else {
@@ -56,7 +57,8 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let admin = Admin::new(&connect(&args.connection).await?);
     admin.set_quotas(&entity, &rates).await?;
 
-    // The same words may have been stored as a literal name. No other command could name that entry.
+    // The same words may have been stored as a literal name. No other command could name that
+    // entry.
     let removals = Vec::from_iter(rates.iter().map(|(kind, _)| (*kind, None)));
     for stored in admin.list_quotas().await?.keys() {
         if *stored != entity && stored.normalized() == entity {
@@ -66,7 +68,8 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     list(&admin, Some(&entity), &args.connection).await
 }
 
-/// Prints a row for each quota, of all entities or of `only_entity`. The last column says why a quota can have no effect, and appears only if there is such a quota.
+/// Prints a row for each quota, of all entities or of `only_entity`. The last column says why a
+/// quota can have no effect, and appears only if there is such a quota.
 async fn list(
     admin: &Admin,
     only_entity: Option<&QuotaEntity>,

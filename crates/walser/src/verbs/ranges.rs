@@ -24,7 +24,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A range of offsets for each partition.
 pub(super) type OffsetRanges = BTreeMap<TopicPartition, Range<Offset>>;
 
-/// Resolves `positions`, such as a start and an end time, to a range of offsets in each partition, clamped to the partition's log start and end.
+/// Resolves `positions`, such as a start and an end time, to a range of offsets in each partition,
+/// clamped to the partition's log start and end.
 pub(super) async fn resolve_ranges(
     cluster: &Cluster,
     isolation: Isolation,
@@ -104,7 +105,9 @@ impl RangeReader {
             .sum()
     }
 
-    /// Fetches until some partition advances, and returns the records within the assigned ranges, which may be none. Returns `None` once all ranges are read. Fails after [`STALL_TIMEOUT`] without progress.
+    /// Fetches until some partition advances, and returns the records within the assigned ranges,
+    /// which may be none. Returns `None` once all ranges are read. Fails after [`STALL_TIMEOUT`]
+    /// without progress.
     pub(super) async fn next_records(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
         let remaining_before = self.remaining_offsets();
         let deadline = Deadline::after(STALL_TIMEOUT);
@@ -123,7 +126,8 @@ impl RangeReader {
                     .get(&topic_partition)
                     .is_some_and(|range| range.contains(&record.offset))
             });
-            // Advances each range to the consumer's position. A finished partition is paused, so that no fetch waits for its new records.
+            // Advances each range to the consumer's position. A finished partition is paused, so
+            // that no fetch waits for its new records.
             self.unread.retain(|topic_partition, range| {
                 let position = self
                     .consumer

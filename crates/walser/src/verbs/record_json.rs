@@ -12,7 +12,8 @@ use serde_json::error::Category;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-/// Inserts bytes into a JSON object: as text under `name`, or as hexadecimal digits under `name_hex` if they are not UTF-8.
+/// Inserts bytes into a JSON object: as text under `name`, or as hexadecimal digits under
+/// `name_hex` if they are not UTF-8.
 pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(std::str::from_utf8) {
         None => object.insert(name.to_owned(), Value::Null),
@@ -24,7 +25,8 @@ pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: O
     };
 }
 
-/// Converts record headers to a JSON object, or to a list of objects if names repeat or a value is not text.
+/// Converts record headers to a JSON object, or to a list of objects if names repeat or a value is
+/// not text.
 pub(crate) fn headers_json<'a>(
     headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
 ) -> Value {
@@ -61,7 +63,8 @@ pub(crate) fn headers_json<'a>(
 const ONE_OBJECT_PER_LINE: &str =
     "each line must hold one object, as 'jq -c .' or 'jq -c .[]' writes them";
 
-/// Parses a line of `walser topic produce --json` as a record for `topic`. The error says what is wrong with the line.
+/// Parses a line of `walser topic produce --json` as a record for `topic`. The error says what is
+/// wrong with the line.
 pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String> {
     let json: &RawValue = serde_json::from_str(line).map_err(|error| {
         let reason = error
@@ -94,7 +97,8 @@ pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String>
     }
 
     let timestamp = match fields.timestamp {
-        // A record that was exported from a log keeps its time, however odd. -1 stands for none. A typed time must be plausible.
+        // A record that was exported from a log keeps its time, however odd. -1 stands for none. A
+        // typed time must be plausible.
         Some(ms @ -1..) if fields.has_offset => Some(ms),
         timestamp_ms => timestamp_ms
             .map(forms::time::check_plausible_ms)

@@ -1,4 +1,5 @@
-//! `walser cluster recover` and `walser topic recover`, and how the command line calls a node that may have no majority.
+//! `walser cluster recover` and `walser topic recover`, and how the command line calls a node that
+//! may have no majority.
 
 pub(super) mod cluster;
 pub(super) mod topic;
@@ -19,7 +20,9 @@ use crate::failure::{Failure, FailureKind};
 /// What a recovery may lose before the offsets that it names.
 const TRANSACTION_WARNING: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
 
-/// Follows a loss that names the end of a log, if the topic delays delivery. Retention moves waiting records to that end, so the offset that their producer was told does not show whether they are safe.
+/// Follows a loss that names the end of a log, if the topic delays delivery. Retention moves
+/// waiting records to that end, so the offset that their producer was told does not show whether
+/// they are safe.
 const DELAYED_RECORDS_WARNING: &str = "; also waiting delayed records at any offset";
 
 /// What to do if a node does not know a request.
@@ -31,7 +34,8 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a node may take to report its health, which it has in memory.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection to one node, for Walser's admin requests outside Kafka's protocol. The node may still wait for its cluster.
+/// A connection to one node, for Walser's admin requests outside Kafka's protocol. The node may
+/// still wait for its cluster.
 pub(super) struct NodeClient(Connection);
 
 impl From<Connection> for NodeClient {
@@ -46,7 +50,9 @@ impl NodeClient {
         NodeClient::connect_to_any(connection, &connection.bootstrap_server).await
     }
 
-    /// Connects to the first node that responds among the comma-separated `addresses`. With `--cert` alone, it first tries to authenticate as a cluster node, because a node that waits for its cluster knows no users yet.
+    /// Connects to the first node that responds among the comma-separated `addresses`. With
+    /// `--cert` alone, it first tries to authenticate as a cluster node, because a node that waits
+    /// for its cluster knows no users yet.
     pub(super) async fn connect_to_any(
         connection: &ConnectionArgs,
         addresses: &str,
@@ -89,7 +95,8 @@ impl NodeClient {
         Err(failure)
     }
 
-    /// Fetches the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
+    /// Fetches the node's view of the cluster's health. `None` if the broker does not tell, or is
+    /// not Walser.
     pub(super) async fn fetch_health(&self) -> Option<ClusterHealth> {
         decode_response(
             &self
@@ -109,7 +116,9 @@ impl NodeClient {
         self.call_admin_with_wait(request, Duration::ZERO).await
     }
 
-    /// Sends an admin request that itself waits for up to `wait`, and allows that much longer for its response. If the node does not know the request, the failure points to a version mismatch.
+    /// Sends an admin request that itself waits for up to `wait`, and allows that much longer for
+    /// its response. If the node does not know the request, the failure points to a version
+    /// mismatch.
     pub(super) async fn call_admin_with_wait<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
@@ -144,7 +153,8 @@ impl NodeClient {
         self.0.versions().feature(wire::WALSER).is_some()
     }
 
-    /// Sends a request about recovery or balancing to the broker itself, past the gateway, and decodes the response.
+    /// Sends a request about recovery or balancing to the broker itself, past the gateway, and
+    /// decodes the response.
     pub(super) async fn call_broker<T: DeserializeOwned>(
         &self,
         request: &OperatorRequest,

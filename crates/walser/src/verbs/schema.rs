@@ -1,5 +1,5 @@
-//! `walser schema list|show|versions|register|check|delete`. The other verbs have their own files, and so has the work
-//! on records.
+//! `walser schema list|show|versions|register|check|delete`. The other verbs have their own files,
+//! and so has the work on records.
 
 pub(crate) mod cache;
 pub(super) mod decoder;
@@ -48,7 +48,8 @@ pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
     }
 }
 
-/// Prints the subjects that have the prefix, each with its latest version. A live subject is one that is not soft-deleted.
+/// Prints the subjects that have the prefix, each with its latest version. A live subject is one
+/// that is not soft-deleted.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let prefix = args.prefix.clone().unwrap_or_default();
@@ -66,8 +67,8 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     };
     names.sort();
 
-    // Fetching the latest versions in pages saves calls. Not every registry supports that, so the missing ones are fetched one by one
-    // below.
+    // Fetching the latest versions in pages saves calls. Not every registry supports that, so the
+    // missing ones are fetched one by one below.
     let summary = |entry: &Version| {
         (
             entry.version,
@@ -138,7 +139,8 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
 const LIVE: &str = "live";
 const DELETED: &str = "deleted";
 
-/// Prints a schema, which is chosen by subject and version, or by `--id`. The text output lists its references on standard error.
+/// Prints a schema, which is chosen by subject and version, or by `--id`. The text output lists its
+/// references on standard error.
 async fn show(args: &ShowArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let (value, definition) = match (&args.place, args.id) {
@@ -297,7 +299,8 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         return Err(unknown_subject(&registry, name).await);
     }
 
-    // Resolves `latest` now, so that the user agrees to a fixed version, even if another is registered meanwhile.
+    // Resolves `latest` now, so that the user agrees to a fixed version, even if another is
+    // registered meanwhile.
     let only_version = match args.place.version {
         None => None,
         which => Some(fetch_version(&registry, name, which).await?.version),
@@ -331,7 +334,8 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     }
 
     let is_confirmed = confirm_change(&args.consent, "delete?")?;
-    // The API permanently deletes only what is soft-deleted, so that may take two calls. The value of each step is its `permanent` flag.
+    // The API permanently deletes only what is soft-deleted, so that may take two calls. The value
+    // of each step is its `permanent` flag.
     let soft_step = (is_confirmed && has_live).then_some(false);
     let permanent_step = (is_confirmed && args.permanent).then_some(true);
     for permanent in [soft_step, permanent_step].into_iter().flatten() {

@@ -126,7 +126,8 @@ fn add_port_advice(failure: Failure) -> Failure {
     }
 }
 
-/// Serves until a stop signal arrives or the node is removed from its cluster, then stops cleanly. After a fatal error, returns at once.
+/// Serves until a stop signal arrives or the node is removed from its cluster, then stops cleanly.
+/// After a fatal error, returns at once.
 pub(crate) async fn serve_until_stopped(
     running: RunningNode,
     mut signals: StopSignals,
@@ -149,7 +150,8 @@ pub(crate) async fn serve_until_stopped(
     Ok(())
 }
 
-/// Logs that this node was removed from its cluster, and creates the file `marker`, which keeps a restart from joining it again.
+/// Logs that this node was removed from its cluster, and creates the file `marker`, which keeps a
+/// restart from joining it again.
 fn record_removal(marker: Option<&Path>) {
     let Some(marker) = marker else {
         tracing::warn!(
@@ -167,7 +169,8 @@ fn record_removal(marker: Option<&Path>) {
     }
 }
 
-/// Prepares the process for a broker: turns huge pages off, raises the limit on open files, and starts the threads that serve connections.
+/// Prepares the process for a broker: turns huge pages off, raises the limit on open files, and
+/// starts the threads that serve connections.
 pub(crate) fn prepare_runtime(config: &BrokerConfig) -> Result<tokio::runtime::Runtime, Failure> {
     if let Err(error) = env::refuse_huge_pages() {
         tracing::debug!(%error, "huge pages cannot be switched off; more memory will be resident");
@@ -176,7 +179,8 @@ pub(crate) fn prepare_runtime(config: &BrokerConfig) -> Result<tokio::runtime::R
     Ok(serve::runtime(config)?)
 }
 
-/// Formats the lines that say where the broker listens, where its data is, and where its console is.
+/// Formats the lines that say where the broker listens, where its data is, and where its console
+/// is.
 pub(crate) fn format_locations(running: &RunningNode, log_dirs: &[PathBuf]) -> String {
     let addresses: Vec<String> = running
         .kafka_addresses
@@ -239,7 +243,8 @@ pub(crate) fn bootstrap_option(running: &RunningNode) -> String {
     }
 }
 
-/// Builds the broker's settings from the configuration file, the environment, `--set` and the other flags, in this order.
+/// Builds the broker's settings from the configuration file, the environment, `--set` and the other
+/// flags, in this order.
 fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     if let Some(bytes) = monitor::process::container_memory_bytes(env) {
@@ -336,7 +341,8 @@ fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     Ok(config)
 }
 
-/// Warns of settings that have no effect, and of listeners that are more open or more closed than an operator may expect.
+/// Warns of settings that have no effect, and of listeners that are more open or more closed than
+/// an operator may expect.
 fn warn_of_surprising_settings(config: &BrokerConfig) {
     let without_effect: Vec<&str> = config.settings().without_effect().collect();
     if !without_effect.is_empty() {

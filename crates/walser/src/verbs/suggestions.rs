@@ -28,7 +28,8 @@ pub(super) async fn suggest_similar_topic(cluster: &Cluster, error: ClientError)
     error.into()
 }
 
-/// The one of `names` that is most similar to `name`, ignoring case. `None` unless it differs in at most a third of the characters.
+/// The one of `names` that is most similar to `name`, ignoring case. `None` unless it differs in at
+/// most a third of the characters.
 pub(super) fn most_similar<'a>(
     name: &str,
     names: impl Iterator<Item = &'a str>,

@@ -21,7 +21,8 @@ use crate::failure::Failure;
 use crate::output::{self, Rows, format_count};
 use crate::units::per_second;
 
-/// Shows the busiest topics and the lag of groups, updated periodically, until a stop signal arrives.
+/// Shows the busiest topics and the lag of groups, updated periodically, until a stop signal
+/// arrives.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
@@ -32,7 +33,8 @@ pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
     }
 }
 
-/// Samples the cluster every `--interval` and prints the rates since the last sample, `--count` times or without end.
+/// Samples the cluster every `--interval` and prints the rates since the last sample, `--count`
+/// times or without end.
 async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
     let prefix = args.prefix.as_deref().unwrap_or_default();
     let mut previous = Sample::take(&args.connection, cluster, prefix).await?;
@@ -78,7 +80,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// Samples the offsets and sizes of the topics that begin with `prefix`, and the offsets of their groups.
+    /// Samples the offsets and sizes of the topics that begin with `prefix`, and the offsets of
+    /// their groups.
     async fn take(
         connection: &ConnectionArgs,
         cluster: &Cluster,
@@ -98,7 +101,8 @@ impl Sample {
         )
         .await;
         let mut sizes = PartitionValues::new();
-        // A partition's size is that of its largest replica. A user who may not see the disks gets no sizes.
+        // A partition's size is that of its largest replica. A user who may not see the disks gets
+        // no sizes.
         for replica in admin
             .describe_log_dirs()
             .await
@@ -127,7 +131,8 @@ struct Screen<'a> {
 }
 
 impl Screen<'_> {
-    /// Formats one update of `walser top`: as a line of JSON, or as a headline with the tables of topics and groups.
+    /// Formats one update of `walser top`: as a line of JSON, or as a headline with the tables of
+    /// topics and groups.
     fn render(&self, cluster: &Cluster) -> String {
         let topics = self.topic_rows();
         let groups = self.group_rows();
@@ -205,7 +210,8 @@ impl Screen<'_> {
         rows
     }
 
-    /// Builds the table with each group's consumption rate and lag in each of its topics, the largest lag first.
+    /// Builds the table with each group's consumption rate and lag in each of its topics, the
+    /// largest lag first.
     fn group_rows(&self) -> Rows {
         let Screen {
             previous, current, ..
@@ -243,7 +249,9 @@ impl Screen<'_> {
         rows
     }
 
-    /// The growth per second from the `previous` to the `current` sample, summed over the partitions. A value that fell, as after retention or a seek, adds nothing. `None` if no partition is in both.
+    /// The growth per second from the `previous` to the `current` sample, summed over the
+    /// partitions. A value that fell, as after retention or a seek, adds nothing. `None` if no
+    /// partition is in both.
     fn growth_rate(
         &self,
         topic_partitions: impl Iterator<Item = TopicPartition>,

@@ -55,7 +55,8 @@ fn print_unit_conversions(settings: &[ConfigAssignment]) {
     }
 }
 
-/// Creates a topic, and prints its partition count and its `durability` setting, which decides what an acknowledgement guarantees. With `--if-not-exists`, an existing topic is no error.
+/// Creates a topic, and prints its partition count and its `durability` setting, which decides what
+/// an acknowledgement guarantees. With `--if-not-exists`, an existing topic is no error.
 async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
@@ -124,7 +125,8 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints a table of the topics, with their `durability` setting. Internal topics appear only with `--internal`.
+/// Prints a table of the topics, with their `durability` setting. Internal topics appear only with
+/// `--internal`.
 async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let mut topics = Admin::new(&cluster).list_topics().await?;
@@ -155,7 +157,8 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.connection.output)?)
 }
 
-/// Changes a topic's settings, replication factor and partition count, in this order. A dry run only validates the settings.
+/// Changes a topic's settings, replication factor and partition count, in this order. A dry run
+/// only validates the settings.
 async fn alter(args: &AlterTopicArgs, consent: LossConsent) -> Result<(), Failure> {
     let dry_run = consent.dry_run;
     let cluster = connect(&args.connection).await?;
@@ -234,7 +237,8 @@ fn replication_factor(topic: &Topic) -> usize {
         .map_or(0, |partition| partition.replicas.len())
 }
 
-/// Fetches the setting `durability` of each topic. A topic has none if its broker lacks the setting, or the user may not see its settings.
+/// Fetches the setting `durability` of each topic. A topic has none if its broker lacks the
+/// setting, or the user may not see its settings.
 async fn fetch_durabilities(
     cluster: &Cluster,
     topics: &[Arc<Topic>],

@@ -33,7 +33,8 @@ pub(super) fn topic_partitions(topic: &Topic) -> impl Iterator<Item = TopicParti
         .map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
 }
 
-/// Looks up a topic, and creates it as `new_topic` describes if it is missing. Another client may create it at the same time.
+/// Looks up a topic, and creates it as `new_topic` describes if it is missing. Another client may
+/// create it at the same time.
 pub(super) async fn ensure_topic(
     cluster: &Cluster,
     new_topic: &NewTopic,
@@ -50,7 +51,8 @@ pub(super) async fn ensure_topic(
     Ok(cluster.topic_or_create(&new_topic.name).await?)
 }
 
-/// Looks up the offset `spec` in each partition. An entry is `None` if the partition has no such record.
+/// Looks up the offset `spec` in each partition. An entry is `None` if the partition has no such
+/// record.
 pub(super) async fn list_offsets(
     admin: &Admin,
     topic_partitions: &[TopicPartition],

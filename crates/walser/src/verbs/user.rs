@@ -72,7 +72,8 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     }
 }
 
-/// Creates a user or changes its SCRAM password. Generates and prints a password unless the operator gives one. `disconnect` says when the user's connections and tokens end too.
+/// Creates a user or changes its SCRAM password. Generates and prints a password unless the
+/// operator gives one. `disconnect` says when the user's connections and tokens end too.
 async fn set_password(
     args: &PasswordArgs,
     expected: ExpectedUser,
@@ -143,7 +144,9 @@ async fn set_password(
     }
 }
 
-/// Whether `password` differs from the one of an existing user. A script that sets the same password at each run must not disconnect the user each time. It compares SCRAM credentials, so that the password is not sent.
+/// Whether `password` differs from the one of an existing user. A script that sets the same
+/// password at each run must not disconnect the user each time. It compares SCRAM credentials, so
+/// that the password is not sent.
 ///
 /// Also false for a broker that is not Walser, because that cannot end connections.
 async fn is_new_password(
@@ -171,7 +174,8 @@ async fn is_new_password(
         }
     }
 
-    // Without a salt, the user has an imported hash, which cannot be compared without sending the password.
+    // Without a salt, the user has an imported hash, which cannot be compared without sending the
+    // password.
     Ok(salts.is_empty())
 }
 
@@ -186,7 +190,8 @@ async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
     Ok(rows.print(connection.output)?)
 }
 
-/// Deletes a user, after warnings about the tokens, permissions, logins and sessions that go with it, and about what stays.
+/// Deletes a user, after warnings about the tokens, permissions, logins and sessions that go with
+/// it, and about what stays.
 async fn delete(
     UserArgs { name, connection }: &UserArgs,
     consent: LossConsent,
@@ -259,7 +264,8 @@ async fn revoke_tokens(user: Option<String>, connection: &ConnectionArgs) -> Res
     )
 }
 
-/// Prints the secret key with which a user's RocketMQ clients sign requests. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the password.
+/// Prints the secret key with which a user's RocketMQ clients sign requests. It logs in as the user
+/// with SCRAM, which reveals the salt, and derives the key from the salt and the password.
 async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, connection } = &args.of;
     let password = read_supplied_password(args)?.or_else(credentials::password_from_env);
@@ -295,7 +301,8 @@ async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
     )
 }
 
-/// Reads the password from standard input or from `--password-file`. Returns `None` if neither option is given.
+/// Reads the password from standard input or from `--password-file`. Returns `None` if neither
+/// option is given.
 fn read_supplied_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure> {
     if args.password_stdin {
         return read_password(std::io::stdin().lock(), "standard input").map(Some);
@@ -312,7 +319,8 @@ fn read_supplied_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure
     read_password(bytes.as_slice(), "the file").map(Some)
 }
 
-/// Reads a password: the first line of `input`, without its line end or a byte-order mark. `source` names the input for the error message.
+/// Reads a password: the first line of `input`, without its line end or a byte-order mark. `source`
+/// names the input for the error message.
 fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
     let mut line = String::new();
     let result = input

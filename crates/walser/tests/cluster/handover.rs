@@ -68,7 +68,8 @@ struct Group {
 }
 
 impl Group {
-    /// Waits for a group that has three in-sync replicas, and that the controller does not coordinate.
+    /// Waits for a group that has three in-sync replicas, and that the controller does not
+    /// coordinate.
     async fn beside_controller(three: &Three) -> Group {
         loop {
             let topics = three.admin.list_topics().await.unwrap();

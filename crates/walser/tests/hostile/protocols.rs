@@ -1,4 +1,5 @@
-//! Publishers of each protocol, as the bytes that they send. Real clients cannot pause where they like.
+//! Publishers of each protocol, as the bytes that they send. Real clients cannot pause where they
+//! like.
 
 use std::collections::VecDeque;
 

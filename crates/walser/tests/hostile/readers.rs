@@ -52,7 +52,8 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
 
 #[test]
 fn answers_in_memory_stay_within_the_budget() {
-    // A long rack makes each Metadata response 30 KB. Many topics would too, but an unoptimized broker needs long to list them.
+    // A long rack makes each Metadata response 30 KB. Many topics would too, but an unoptimized
+    // broker needs long to list them.
     let rack = format!("broker.rack={}", "r".repeat(30_000));
     // A budget of 16 MiB.
     let target = Target::start(

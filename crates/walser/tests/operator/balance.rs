@@ -70,8 +70,9 @@ fn replicas_of_a_node_that_stays_dead_are_rebuilt_and_it_is_filled_when_it_retur
 fn a_throttle_holds_a_move_back_until_it_is_lifted() {
     let fleet = Fleet::of(2, &["balance.bytes.per.second=20000"]);
     fleet.out(1, "topic create t --replication-factor 1");
-    // One fetch can pass before the leader has applied the throttle, so the log holds several: minutes at this rate.
-    // The leader counts a piece that does not arrive, too. The first one is small, so that it can soon be sent again.
+    // One fetch can pass before the leader has applied the throttle, so the log holds several:
+    // minutes at this rate. The leader counts a piece that does not arrive, too. The first one is
+    // small, so that it can soon be sent again.
     fleet.write(1, "t", 0..1);
     (0..4).for_each(|part| fleet.write(1, "t", part * 50_000..(part + 1) * 50_000));
     fleet.out(1, "topic alter t --replication-factor 2 --no-wait");

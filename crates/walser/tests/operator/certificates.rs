@@ -1,4 +1,5 @@
-//! Leaked secrets are replaced while the cluster runs: its authority, a node's certificate and a client's certificate.
+//! Leaked secrets are replaced while the cluster runs: its authority, a node's certificate and a
+//! client's certificate.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +10,8 @@ use serde_json::Value;
 use crate::operator::fleet::until;
 use crate::support::{Broker, Launched, Refusal, Sandbox, disk, finished, walser};
 
-/// Nodes whose clients log in with certificates. Commands run in the sandbox, where `1` is the data directory of node 1.
+/// Nodes whose clients log in with certificates. Commands run in the sandbox, where `1` is the data
+/// directory of node 1.
 struct Site {
     sandbox: Sandbox,
     net: String,
@@ -105,7 +107,8 @@ impl Site {
             .to_owned()
     }
 
-    /// Waits for the periodic pass in which a node stores a revocation, and closes the connections with that key.
+    /// Waits for the periodic pass in which a node stores a revocation, and closes the connections
+    /// with that key.
     #[track_caller]
     fn until_enforced(&self, node: u8, key: &str) {
         let path = self.sandbox.path(&format!("{node}/security/revoked-keys"));
@@ -381,7 +384,8 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
     assert!(!site.admits(2, "leaked.pem"));
     assert!(site.admits(2, "admin.pem"));
 
-    // The directory `3` holds node 2 of the target. It is not the controller, which runs the rounds of the mirror.
+    // The directory `3` holds node 2 of the target. It is not the controller, which runs the rounds
+    // of the mirror.
     let node_key = site.key("3/security/node.pem");
     site.out(&format!("cert revoke 3/security/node.pem {admin}"));
     let on_target = |line: &str| {

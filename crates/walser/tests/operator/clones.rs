@@ -1,4 +1,5 @@
-//! The clone of a whole disk shares the bucket of its stopped original, and deletes none of the original's later uploads.
+//! The clone of a whole disk shares the bucket of its stopped original, and deletes none of the
+//! original's later uploads.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -82,7 +83,8 @@ fn clone_behind_by(uploads: usize) -> Fleet {
     fleet
 }
 
-/// The clone's retention passes the original's uploads. They stay until an operator resumes the deletions.
+/// The clone's retention passes the original's uploads. They stay until an operator resumes the
+/// deletions.
 fn check(uploads: usize) {
     let mut fleet = clone_behind_by(uploads);
     let originals = objects(&bucket(&fleet));

@@ -1,5 +1,5 @@
-//! Consumers without acknowledgements that pause reading, and then end. What they can read and what stays in their queue must
-//! be all messages, each once.
+//! Consumers without acknowledgements that pause reading, and then end. What they can read and what
+//! stays in their queue must be all messages, each once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use crate::operator::fleet::Fleet;
 
 /// With a kilobyte each, these are more than the sockets take.
 const COUNT: usize = 1_000;
-/// Longer than the node waits for a socket that takes nothing, and than twice the period of heartbeats.
+/// Longer than the node waits for a socket that takes nothing, and than twice the period of
+/// heartbeats.
 const LONG_PAUSE: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -4,8 +4,8 @@ use crate::operator::fleet::{Fleet, until};
 use crate::operator::folders::three;
 use crate::support::disk;
 
-/// All nodes are down, and `old` lack the records 10 to 19 of a snapshot that nothing shows to be old. No node has saved
-/// a high watermark above 10.
+/// All nodes are down, and `old` lack the records 10 to 19 of a snapshot that nothing shows to be
+/// old. No node has saved a high watermark above 10.
 fn rolled_back(settings: &str, old: &[i32]) -> Fleet {
     let mut fleet = three(settings);
     old.iter()
@@ -88,7 +88,8 @@ fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
     fleet.until_holds(first, "t", 0..20);
 }
 
-/// Node 3 was away while the others stored the records 10 to 19. It runs again beside node 1, which has lost them.
+/// Node 3 was away while the others stored the records 10 to 19. It runs again beside node 1, which
+/// has lost them.
 fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
     let mut fleet = three(settings);
     fleet.stop(3);

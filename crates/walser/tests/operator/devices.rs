@@ -1,4 +1,5 @@
-//! Clients of MQTT, AMQP, STOMP and NATS that send exactly what a test says, and never connect again by themselves.
+//! Clients of MQTT, AMQP, STOMP and NATS that send exactly what a test says, and never connect
+//! again by themselves.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -214,7 +215,8 @@ impl Device {
         }
     }
 
-    /// Acknowledges messages with QoS 1 up to the one with the payload `last`. Returns the payloads.
+    /// Acknowledges messages with QoS 1 up to the one with the payload `last`. Returns the
+    /// payloads.
     #[track_caller]
     pub fn take(&mut self, last: &str) -> String {
         let mut words = Vec::<String>::new();

@@ -1,11 +1,13 @@
-//! Searches by key and id give the same results with an index and without, through a failover and lost files.
+//! Searches by key and id give the same results with an index and without, through a failover and
+//! lost files.
 
 use serde_json::{Value, json};
 
 use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
-/// The record with each number. A third of them have the RocketMQ key `hot`, and half of them an id.
+/// The record with each number. A third of them have the RocketMQ key `hot`, and half of them an
+/// id.
 fn line(number: i64) -> String {
     let mut headers = json!({ "rocketmq.tag": format!("tag{}", number % 5) });
     if number % 3 == 0 {

@@ -1,6 +1,7 @@
 //! Nodes that keep their addresses and folders over restarts, and what an operator does to them.
 //!
-//! Each fleet has loopback addresses of its own, so that no other test's broker answers at one of them.
+//! Each fleet has loopback addresses of its own, so that no other test's broker answers at one of
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -370,7 +371,8 @@ impl Fleet {
         });
     }
 
-    /// Waits until `node` says that these are the in-sync replicas of the first partition that lacks any.
+    /// Waits until `node` says that these are the in-sync replicas of the first partition that
+    /// lacks any.
     #[track_caller]
     pub fn until_in_sync(&self, node: i32, in_sync: &[i32]) {
         until(&format!("{in_sync:?} are in sync"), || {

@@ -1,4 +1,5 @@
-//! Folders that are old, empty or were away: the cluster notices, and keeps every acknowledged record.
+//! Folders that are old, empty or were away: the cluster notices, and keeps every acknowledged
+//! record.
 
 use std::time::Duration;
 
@@ -280,7 +281,8 @@ fn tombstones_stay_until_every_replica_has_them() {
         );
         assert_eq!(done.code, 0, "{}", done.err);
     };
-    // Writes a record, so that the cleaner has work, and returns whether the log has a record with this text.
+    // Writes a record, so that the cleaner has work, and returns whether the log has a record with
+    // this text.
     let has = |fleet: &Fleet, text: &str| {
         put(fleet, "filler", "\"x\"");
         fleet

@@ -1,4 +1,5 @@
-//! One configuration for all nodes gives one cluster, whatever starts first and whichever disk is lost.
+//! One configuration for all nodes gives one cluster, whatever starts first and whichever disk is
+//! lost.
 
 use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
@@ -172,7 +173,8 @@ fn a_forgotten_node_stops_neither_an_established_node_nor_its_copy() {
     fleet.stop(1);
     fleet.back_up(1);
 
-    // A test cannot wait ten minutes. Without this file, the directory has no age, and counts as established.
+    // A test cannot wait ten minutes. Without this file, the directory has no age, and counts as
+    // established.
     disk()
         .remove_file(&fleet.folder(1).join("__cluster_metadata/incarnation"))
         .unwrap();

@@ -1,4 +1,5 @@
-//! The bucket is a directory that the nodes do not share, as after a forgotten mount. The records stay on the disks of all replicas.
+//! The bucket is a directory that the nodes do not share, as after a forgotten mount. The records
+//! stay on the disks of all replicas.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,7 +44,8 @@ fn has_first_segment(fleet: &Fleet, node: i32) -> bool {
         .any(|entry| entry.name == "00000000000000000000.log")
 }
 
-/// Starts three nodes with a bucket each, and has ten records uploaded. Also returns the node whose bucket has them.
+/// Starts three nodes with a bucket each, and has ten records uploaded. Also returns the node whose
+/// bucket has them.
 fn uploaded_to_one_node() -> (Fleet, i32) {
     let mut fleet = Fleet::joining(&NODES);
     for node in NODES {

@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use crate::operator::fleet::{Fleet, until};
 use crate::support::{Broker, Sandbox};
 
-/// Sends the header of a Fetch in version 3, as Telegraf's consumer does by default, and waits for the end.
+/// Sends the header of a Fetch in version 3, as Telegraf's consumer does by default, and waits for
+/// the end.
 fn fetch_as_telegraf(address: &str) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream

@@ -1,4 +1,5 @@
-//! Publishers of MQTT, AMQP, STOMP and NATS, when a node freezes, a disk is full or a person gives up records.
+//! Publishers of MQTT, AMQP, STOMP and NATS, when a node freezes, a disk is full or a person gives
+//! up records.
 
 use std::time::Duration;
 
@@ -108,7 +109,8 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     devices
         .iter_mut()
         .for_each(|(qos, it)| it.post(*qos, "name", &format!("qos{qos}")));
-    // A connection whose own message is held still consumes. It acknowledges nothing, or the queue would delete its messages.
+    // A connection whose own message is held still consumes. It acknowledges nothing, or the queue
+    // would delete its messages.
     stomp.send("SEND\ndestination:/queue/q\n\nstomp\0SUBSCRIBE\nid:1\nack:client\ndestination:/queue/q\n\n\0");
     stomp.expect("before");
     let _devices = devices.map(|(_, it)| it.subscribe("other"));
@@ -179,7 +181,8 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
     let new = "v w x y z";
     publisher.publish(1, "name", new);
     assert_eq!(online.take("z"), new, "a subscriber that has stayed");
-    // It has acknowledged nothing, so its new connection gets no new record in the place of a, b or c.
+    // It has acknowledged nothing, so its new connection gets no new record in the place of a, b or
+    // c.
     silent.0.expect("z");
     silent.disconnect();
     for id in ["away", "late", "silent"] {

@@ -96,7 +96,8 @@ fn survivors_with_empty_directories_keep_nothing() {
     });
     fleet.kill(&[1, 2, 3, 4, 5]);
 
-    // Node 2 has only the metadata, like a new disk that has joined just before the majority was lost.
+    // Node 2 has only the metadata, like a new disk that has joined just before the majority was
+    // lost.
     let records = fleet
         .names(2)
         .into_iter()
@@ -169,7 +170,8 @@ fn a_single_replica_that_was_lost_waits_for_a_person() {
     fleet.until_whole(1, 3);
 }
 
-/// Checks that a recovery's plan names delayed records for the topic `t`, and not for the topic `plain`.
+/// Checks that a recovery's plan names delayed records for the topic `t`, and not for the topic
+/// `plain`.
 #[track_caller]
 fn check_names_delayed_records(plan: &str) {
     let is_named = |topic: &str| {
@@ -222,8 +224,8 @@ fn the_plan_for_a_cluster_names_its_delayed_records() {
     check_names_delayed_records(&fleet.out(3, "cluster recover --dry-run"));
 }
 
-/// Five nodes, and the replicas of a partition with 10, 20 and 30 records. The last one is down, and was alone in sync.
-/// The first one is down too.
+/// Five nodes, and the replicas of a partition with 10, 20 and 30 records. The last one is down,
+/// and was alone in sync. The first one is down too.
 fn without_a_safe_leader(settings: &[&'static str]) -> (Fleet, [i32; 3]) {
     let mut fleet = Fleet::of(5, settings);
     fleet.out(

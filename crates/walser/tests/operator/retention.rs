@@ -1,4 +1,5 @@
-//! No single node decides a deletion: not one with other settings, and not one whose log starts later.
+//! No single node decides a deletion: not one with other settings, and not one whose log starts
+//! later.
 
 use log::{LogConfig, LogDir};
 use records::Offset;

@@ -1,4 +1,5 @@
-//! Nodes with TLS and authentication: how they start and join, and what a user with few permissions can do.
+//! Nodes with TLS and authentication: how they start and join, and what a user with few permissions
+//! can do.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -277,7 +278,8 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
         "{listed:?}"
     );
 
-    // Without `describe` on the cluster, the command would miss the groups that the user may not see.
+    // Without `describe` on the cluster, the command would miss the groups that the user may not
+    // see.
     out("admin", "acl allow app --cluster --action describe-configs");
     let refused = run(
         "app",

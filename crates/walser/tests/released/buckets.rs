@@ -1,4 +1,5 @@
-//! Opens a released node with a tiered topic, a mirror and a policy, and restores its encrypted backup.
+//! Opens a released node with a tiered topic, a mirror and a policy, and restores its encrypted
+//! backup.
 //!
 //! All records of `clicks` are in the bucket alone. `orders` is the mirror, whose source is gone.
 //! `buckets.contents` is what the released build served.

@@ -1,7 +1,8 @@
 //! Opens the three folders of a released cluster, whose nodes were killed.
 //!
-//! `cluster.tar.zst` holds committed, aborted and open transactions, a queue, delayed records, a user,
-//! ACLs and a quota. `cluster.contents` is what the released build served to [`describe_topic`].
+//! `cluster.tar.zst` holds committed, aborted and open transactions, a queue, delayed records, a
+//! user, ACLs and a quota. `cluster.contents` is what the released build served to
+//! [`describe_topic`].
 //!
 //! The folders remember the addresses of their nodes, so this test needs the ports 20510 to 20539.
 
@@ -59,7 +60,8 @@ pub async fn opens(commit: &str) {
         assert_eq!(found, expected, "{start} start");
 
         if start == "second" {
-            // A replica that is in sync only in the old metadata drops out before these are acknowledged.
+            // A replica that is in sync only in the old metadata drops out before these are
+            // acknowledged.
             for partition in ["0", "1", "2"] {
                 nodes[0].out_with(
                     &["topic", "produce", "orders", "--partition", partition],

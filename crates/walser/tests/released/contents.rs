@@ -15,7 +15,8 @@ use records::{Offset, TimestampType};
 /// The source that DescribeConfigs reports for a value set on the topic itself.
 const SET_FOR_TOPIC: i8 = 1;
 
-/// The records of `reminders` that were due at the release. One more becomes due on 25 December 2027.
+/// The records of `reminders` that were due at the release. One more becomes due on 25
+/// December 2027.
 const REMINDERS_DUE: usize = 3;
 
 /// Before this time, on 24 December 2027, the last reminder is not due.

@@ -1,7 +1,9 @@
-//! Opens the three folders of a released cluster with the state of MQTT, AMQP, actors, notices and schemas.
+//! Opens the three folders of a released cluster with the state of MQTT, AMQP, actors, notices and
+//! schemas.
 //!
-//! `protocols.contents` is what the released build served to [`describe_topic`]. That takes messages and a credit, so each copy
-//! is described once. The folders remember the addresses of their nodes, so this test needs the ports 20710 to 20739.
+//! `protocols.contents` is what the released build served to [`describe_topic`]. That takes
+//! messages and a credit, so each copy is described once. The folders remember the addresses of
+//! their nodes, so this test needs the ports 20710 to 20739.
 
 use std::fmt::Write as _;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! As much of MQTT 3.1.1, AMQP 0-9-1, NATS and HTTP as it takes to read what a release has stored. All calls block.
+//! As much of MQTT 3.1.1, AMQP 0-9-1, NATS and HTTP as it takes to read what a release has stored.
+//! All calls block.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -59,7 +60,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Connects with a lasting session, and returns the topics and payloads of the first `count` messages.
+/// Connects with a lasting session, and returns the topics and payloads of the first `count`
+/// messages.
 pub fn mqtt_messages(port: u16, client: &str, filter: Option<&str>, count: usize) -> Vec<String> {
     const PUBLISH: u8 = 3;
     let mut line = Line::to(port);
@@ -206,14 +208,16 @@ impl Amqp {
     }
 }
 
-/// Serves `pattern` as a worker, calls one of its actors, and returns the state that came with the call, in base64.
+/// Serves `pattern` as a worker, calls one of its actors, and returns the state that came with the
+/// call, in base64.
 pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
     let mut line = Line::to(port);
     line.send(&[b"CONNECT {\"verbose\":false,\"headers\":true,\"no_responders\":true}\r\n"]);
     let call = format!("PUB {subject} answer 0\r\n\r\n");
     line.send(&[format!("SUB {pattern} workers 1\r\nSUB answer 2\r\n{call}").as_bytes()]);
     for _ in 0..300 {
-        // A call gets no answer if it goes to a worker that has just left, such as the one of the last call. Callers repeat it.
+        // A call gets no answer if it goes to a worker that has just left, such as the one of the
+        // last call. Callers repeat it.
         if line.is_silent_for(Duration::from_secs(1)) {
             line.send(&[call.as_bytes()]);
             continue;

@@ -67,8 +67,9 @@ async fn run_queue_owner(clients: &'static Clients) {
     }
 }
 
-/// Purges the queue repeatedly, then publishes a message, and checks that it can still get that message.
-/// If a purge fails or times out, it waits until that node is fenced. The purge must then never take effect, however late it arrives.
+/// Purges the queue repeatedly, then publishes a message, and checks that it can still get that
+/// message. If a purge fails or times out, it waits until that node is fenced. The purge must then
+/// never take effect, however late it arrives.
 async fn purge_then_publish(clients: &'static Clients, message_id: u64) -> Result<()> {
     // Many purges in a row make it likely that a fault finds one in flight.
     let (node, mut channel) = connect_and_declare(clients).await?;
@@ -141,8 +142,9 @@ async fn purge_queue(channel: &mut Channel) -> Result<()> {
     channel.call(PURGE, &[RESERVED, &queue, &[0]]).await
 }
 
-/// Waits until all other nodes know a broker epoch of `node` after `epoch`, so that they reject its earlier requests.
-/// On a timeout, an old purge may still take effect. So it moves the workload to a new queue, and fails.
+/// Waits until all other nodes know a broker epoch of `node` after `epoch`, so that they reject its
+/// earlier requests. On a timeout, an old purge may still take effect. So it moves the workload to
+/// a new queue, and fails.
 async fn wait_until_fenced(node: usize, epoch: broker::link::NodeEpoch) -> Result<()> {
     let deadline = Deadline::after(FENCING_TIMEOUT);
     while epochs::epoch_known_to_all(node) <= epoch {
@@ -155,7 +157,8 @@ async fn wait_until_fenced(node: usize, epoch: broker::link::NodeEpoch) -> Resul
     Ok(())
 }
 
-/// Gets and acknowledges messages of `queue` until it has the one with `message_id`. Returns false if the queue is empty or deleted before that.
+/// Gets and acknowledges messages of `queue` until it has the one with `message_id`. Returns false
+/// if the queue is empty or deleted before that.
 async fn drain_until_message(channel: &mut Channel, queue: &[u8], message_id: u64) -> Result<bool> {
     loop {
         channel.send(GET, &[RESERVED, queue, &[0]]).await?;

@@ -1,4 +1,5 @@
-//! The members of a share group accept a backlog. A record counts once the broker has confirmed its acceptance.
+//! The members of a share group accept a backlog. A record counts once the broker has confirmed its
+//! acceptance.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -44,7 +45,8 @@ pub(super) fn write_backlog(broker: &BrokerProcess) -> Result<()> {
     (0..BATCHES).try_for_each(|_| client.send(&frame).map(drop))
 }
 
-/// Forms a share group, and measures how fast its members accept all records of the topic. Fails unless they accept as many as were written.
+/// Forms a share group, and measures how fast its members accept all records of the topic. Fails
+/// unless they accept as many as were written.
 pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<Metrics> {
     Client::connect(broker.address)?.set_group_config(
         group,
@@ -111,7 +113,8 @@ struct Member {
 }
 
 impl Member {
-    /// Sends a ShareGroupHeartbeat, and takes the member epoch and any new assignment from its response. Epoch 0 joins the group.
+    /// Sends a ShareGroupHeartbeat, and takes the member epoch and any new assignment from its
+    /// response. Epoch 0 joins the group.
     fn heartbeat(&mut self) -> Result<()> {
         let request = ShareGroupHeartbeatRequest {
             group_id: self.group.clone(),
@@ -133,7 +136,8 @@ impl Member {
         Ok(())
     }
 
-    /// Fetches from the share group until all members together have accepted `written` records. Each request acknowledges the records of the response before it.
+    /// Fetches from the share group until all members together have accepted `written` records.
+    /// Each request acknowledges the records of the response before it.
     fn drain(&mut self, accepted: &AtomicU32, written: u32) -> Result<()> {
         let partition = |index: &i32| FetchPartition {
             partition_index: *index,

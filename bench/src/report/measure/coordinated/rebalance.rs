@@ -1,6 +1,7 @@
 //! A large consumer group of KIP-848 forms, and then loses one member.
 //!
-//! The group is stable when all members are in one epoch, each has a partition, and all partitions have an owner.
+//! The group is stable when all members are in one epoch, each has a partition, and all partitions
+//! have an owner.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ const CONNECTIONS: usize = 50;
 const HEARTBEAT: i16 = 1;
 const LEAVE_EPOCH: i32 = -1;
 
-/// Measures how long a KIP-848 consumer group takes to become stable after all `members` join, and again after one leaves. The topic has one partition for each member.
+/// Measures how long a KIP-848 consumer group takes to become stable after all `members` join, and
+/// again after one leaves. The topic has one partition for each member.
 pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<Metrics> {
     let connect = |first: u32| {
         let new_member = |index| Member {
@@ -68,7 +70,8 @@ pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<M
     ]))
 }
 
-/// Sends heartbeats of all members until they have the same epoch, each has a partition, and each partition has an owner. Fails if one has two.
+/// Sends heartbeats of all members until they have the same epoch, each has a partition, and each
+/// partition has an owner. Fails if one has two.
 fn heartbeat_until_stable(
     connections: &mut [(Client, Vec<Member>)],
     group: &str,
@@ -114,7 +117,8 @@ impl Member {
             .copied()
     }
 
-    /// Sends a ConsumerGroupHeartbeat with the owned partitions, and takes the epoch and any new assignment from its response. Epoch 0 joins the group.
+    /// Sends a ConsumerGroupHeartbeat with the owned partitions, and takes the epoch and any new
+    /// assignment from its response. Epoch 0 joins the group.
     fn heartbeat(&mut self, client: &mut Client, group: &str) -> Result<()> {
         let is_new = self.epoch == 0;
         let request = ConsumerGroupHeartbeatRequest {

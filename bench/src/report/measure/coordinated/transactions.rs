@@ -23,7 +23,8 @@ const PRODUCE: i16 = 12;
 const END_TXN: i16 = 5;
 const INIT_PRODUCER_ID: i16 = 5;
 
-/// Measures the transactions per second of several producers, and the broker's CPU time for each. A transaction writes one record to each of `partitions` partitions.
+/// Measures the transactions per second of several producers, and the broker's CPU time for each. A
+/// transaction writes one record to each of `partitions` partitions.
 pub(super) fn run(
     broker: &BrokerProcess,
     name: &str,
@@ -56,7 +57,8 @@ struct Producer {
 }
 
 impl Producer {
-    /// Connects to the transaction coordinator, and gets a producer id and epoch for the transactional id `name`.
+    /// Connects to the transaction coordinator, and gets a producer id and epoch for the
+    /// transactional id `name`.
     fn start(broker: &BrokerProcess, name: &str) -> Result<Producer> {
         let mut client = connect_to_coordinator(broker, TRANSACTION_KEY_TYPE, name)?;
         let request = InitProducerIdRequest {
@@ -79,7 +81,8 @@ impl Producer {
         })
     }
 
-    /// Writes one transactional record to each partition. In transaction version 2, that also adds the partitions to the transaction.
+    /// Writes one transactional record to each partition. In transaction version 2, that also adds
+    /// the partitions to the transaction.
     fn write(&mut self, partitions: i32) -> Result<()> {
         // Each transaction has an epoch of its own, so sequences start at 0.
         let mut batch = BatchBuilder::new(Codec::None)

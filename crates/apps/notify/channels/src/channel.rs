@@ -61,7 +61,8 @@ enum Sender {
 }
 
 impl Channel {
-    /// Builds a channel from its table in the channel file, with the defaults of its kind. An error is the text for the operator.
+    /// Builds a channel from its table in the channel file, with the defaults of its kind. An error
+    /// is the text for the operator.
     pub(crate) fn from_table(name: &str, table: &ChannelTable<'_>) -> Result<Channel, String> {
         let (kind, defaults) = match table.string("kind")? {
             Some("webhook") => (ChannelKind::Webhook, Webhook::DEFAULTS),
@@ -119,9 +120,11 @@ impl Channel {
             .any(|allowed| allowed == "*" || allowed == app)
     }
 
-    /// Tries once to deliver a notification by webhook, mail or WeChat. Ends within [`Channel::timeout`].
+    /// Tries once to deliver a notification by webhook, mail or WeChat. Ends within
+    /// [`Channel::timeout`].
     pub async fn attempt(&self, notice: &Notice) -> AttemptOutcome {
-        // The outcome if time runs out. The protocol's code replaces it as it goes on, for example once the server has accepted the message.
+        // The outcome if time runs out. The protocol's code replaces it as it goes on, for example
+        // once the server has accepted the message.
         let mut on_timeout = AttemptOutcome::retry(format!("no answer within {:?}", self.timeout));
         let attempt = Box::pin(async {
             match &self.sender {

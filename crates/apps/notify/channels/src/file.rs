@@ -1,4 +1,5 @@
-//! The channel file: TOML with one table for each channel. An error never quotes a value, which could be a secret.
+//! The channel file: TOML with one table for each channel. An error never quotes a value, which
+//! could be a secret.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +20,8 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// Reads and checks the TOML file that defines the delivery channels. It opens no connection. An error is a text for the operator.
+    /// Reads and checks the TOML file that defines the delivery channels. It opens no connection.
+    /// An error is a text for the operator.
     pub fn load(env: &Env, path: &Path) -> Result<Channels, String> {
         let load = || {
             let bytes = env.disk.read(path, FILE_BYTES_MAX);
@@ -30,7 +32,8 @@ impl Channels {
         load().map_err(|error| format!("{}: {}", path.display(), escape_controls(&error)))
     }
 
-    /// Parses and checks the TOML text that defines the delivery channels, one table for each. Relative paths in it begin at `directory`.
+    /// Parses and checks the TOML text that defines the delivery channels, one table for each.
+    /// Relative paths in it begin at `directory`.
     pub(crate) fn parse(env: &Env, directory: &Path, text: &str) -> Result<Channels, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let document = DeTable::parse(text).map_err(|error| {

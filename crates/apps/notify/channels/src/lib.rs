@@ -1,9 +1,11 @@
-//! The channels of notices: reads their file, and makes one attempt to deliver a notice by webhook, mail or WeChat.
+//! The channels of notices: reads their file, and makes one attempt to deliver a notice by webhook,
+//! mail or WeChat.
 //!
-//! Only the file names the servers that a channel connects to. Nothing in a notice or in an answer does.
+//! Only the file names the servers that a channel connects to. Nothing in a notice or in an answer
+//! does.
 //!
-//! Deliberately absent: queues, the timing of retries, and the state of a delivery. The caller also enforces
-//! [`Channel::concurrency`].
+//! Deliberately absent: queues, the timing of retries, and the state of a delivery. The caller also
+//! enforces [`Channel::concurrency`].
 
 mod channel;
 mod file;

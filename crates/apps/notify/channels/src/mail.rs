@@ -1,6 +1,7 @@
 //! Submits a notice to one SMTP relay, on a connection of its own.
 //!
-//! Only a permanent rejection of the recipient or of the text fails a delivery. Any other rejection is about the relay or about its settings, which an operator can repair before the next retry.
+//! Only a permanent rejection of the recipient or of the text fails a delivery. Any other rejection
+//! is about the relay or about its settings, which an operator can repair before the next retry.
 
 mod compose;
 mod relay;
@@ -41,9 +42,11 @@ impl Mail {
         })
     }
 
-    /// Tries once to submit a notice to the relay. `Err` is an attempt that ended before the relay accepted the mail.
+    /// Tries once to submit a notice to the relay. `Err` is an attempt that ended before the relay
+    /// accepted the mail.
     ///
-    /// It sets `on_timeout` to the outcome before it closes the session, so that a slow close changes nothing.
+    /// It sets `on_timeout` to the outcome before it closes the session, so that a slow close
+    /// changes nothing.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -89,9 +92,11 @@ impl Mail {
     }
 }
 
-/// Checks the SMTP relay's reply to one command. Returns its code if the first digit is `expected`, or else the outcome that ends the attempt.
+/// Checks the SMTP relay's reply to one command. Returns its code if the first digit is `expected`,
+/// or else the outcome that ends the attempt.
 ///
-/// A permanent error gets the verdict `if_permanent`, unless it is about the relay's settings, which an operator can repair before a retry. `secrets` are hidden in the result.
+/// A permanent error gets the verdict `if_permanent`, unless it is about the relay's settings,
+/// which an operator can repair before a retry. `secrets` are hidden in the result.
 fn check_reply(
     step: &str,
     reply: Result<Response, Error>,
@@ -121,7 +126,8 @@ fn check_reply(
     }
 }
 
-/// Whether the SMTP rejection of a recipient is really about the client or the sender. Postfix reports those only when it sees the recipient.
+/// Whether the SMTP rejection of a recipient is really about the client or the sender. Postfix
+/// reports those only when it sees the recipient.
 fn is_about_sender(text: &str) -> bool {
     let text = text.trim_start().to_ascii_lowercase();
     // RFC 3463 has these codes for the relay's policy and for the sender's address.

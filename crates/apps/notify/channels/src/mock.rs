@@ -1,4 +1,5 @@
-//! For tests: a machine with a simulated disk, a notice, and servers on loopback that follow a script.
+//! For tests: a machine with a simulated disk, a notice, and servers on loopback that follow a
+//! script.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -128,7 +129,8 @@ pub(crate) fn http_response(status: &str, body: &str) -> String {
     )
 }
 
-/// Starts an HTTP server for tests that sends the responses in `script` in order. Returns its address and the requests that it receives. It stops listening once it has read the last request.
+/// Starts an HTTP server for tests that sends the responses in `script` in order. Returns its
+/// address and the requests that it receives. It stops listening once it has read the last request.
 pub(crate) async fn start_http_server(
     script: Vec<String>,
     tls: Option<TlsAcceptor>,

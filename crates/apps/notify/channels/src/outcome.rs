@@ -26,7 +26,8 @@ pub enum Verdict {
     },
     /// Another attempt would fail too.
     Failed,
-    /// The request may have reached WeChat, and its answer is lost. A retry could spend a second consent.
+    /// The request may have reached WeChat, and its answer is lost. A retry could spend a second
+    /// consent.
     Unknown,
     /// WeChat has no consent of this user.
     NoConsent,

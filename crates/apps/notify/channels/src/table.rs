@@ -49,7 +49,8 @@ impl<'a> ChannelTable<'a> {
         self.get(key).map(text).transpose()
     }
 
-    /// The text of a key that must be set. `meaning` tells the operator what to write if it is missing.
+    /// The text of a key that must be set. `meaning` tells the operator what to write if it is
+    /// missing.
     pub(crate) fn required_string(&self, key: &str, meaning: &str) -> Result<&'a str, String> {
         self.string(key)?
             .ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
@@ -101,7 +102,8 @@ impl<'a> ChannelTable<'a> {
         self.get(key).map(number).transpose()
     }
 
-    /// Reads a required URL setting with a host, one of two `schemes` and no credentials. `meaning` tells the operator what to write if it is missing.
+    /// Reads a required URL setting with a host, one of two `schemes` and no credentials. `meaning`
+    /// tells the operator what to write if it is missing.
     pub(crate) fn url(&self, key: &str, schemes: [&str; 2], meaning: &str) -> Result<Uri, String> {
         let text = self.required_string(key, meaning)?;
         let is_plain = text
@@ -141,7 +143,8 @@ impl<'a> ChannelTable<'a> {
         Ok(url.trim_end_matches('/').to_owned())
     }
 
-    /// The I/O environment for connections to the channel's server. With TLS, it trusts the certificate authorities of the setting `ca_file`.
+    /// The I/O environment for connections to the channel's server. With TLS, it trusts the
+    /// certificate authorities of the setting `ca_file`.
     pub(crate) fn client_env(&self, has_tls: bool) -> Result<Env, String> {
         let authorities = self
             .string("ca_file")?

@@ -1,7 +1,7 @@
 //! Posts a notice as Standard Webhooks describes it.
 //!
-//! Connections are reused. If a reused one fails, the attempt repeats its request on a new one. That is safe, because
-//! the receiver sees the same id.
+//! Connections are reused. If a reused one fails, the attempt repeats its request on a new one.
+//! That is safe, because the receiver sees the same id.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Webhook {
         retries: &["5s", "5m", "30m", "2h", "5h", "10h", "10h"],
     };
 
-    /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to `parallel` idle connections.
+    /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to
+    /// `parallel` idle connections.
     pub(crate) fn from_table(table: &ChannelTable<'_>, parallel: usize) -> Result<Webhook, String> {
         let url = table.url("url", HTTP_SCHEMES, "the URL that receives the notices")?;
         let secrets = table
@@ -65,7 +66,9 @@ impl Webhook {
         })
     }
 
-    /// Posts a notice once. `Err` is an attempt that ended before a response. Once the status has arrived, its outcome is stored in `on_timeout`, which the caller uses if the rest takes too long.
+    /// Posts a notice once. `Err` is an attempt that ended before a response. Once the status has
+    /// arrived, its outcome is stored in `on_timeout`, which the caller uses if the rest takes too
+    /// long.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -86,7 +89,8 @@ impl Webhook {
         Ok(outcome)
     }
 
-    /// Signs and posts a notice as Standard Webhooks describes it, on an idle connection if one works, or else on a new one. Posting twice is safe, because the receiver sees the same id.
+    /// Signs and posts a notice as Standard Webhooks describes it, on an idle connection if one
+    /// works, or else on a new one. Posting twice is safe, because the receiver sees the same id.
     async fn post(
         &self,
         notice: &Notice,
@@ -131,7 +135,8 @@ impl Webhook {
         idle.pop().map(|(connection, _)| connection)
     }
 
-    /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status is retried.
+    /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status
+    /// is retried.
     fn classify_response(&self, response: &Response<Incoming>) -> AttemptOutcome {
         let verdict = match response.status() {
             status if status.is_success() => Verdict::Delivered,

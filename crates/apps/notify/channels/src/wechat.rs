@@ -1,7 +1,8 @@
 //! Sends a notice as a subscription message of a WeChat mini program.
 //!
-//! WeChat has no idempotency key, and each send spends a consent. So a send whose answer is lost is `Unknown` and never
-//! `Retry`. Each send opens its own connection, because a reused one that is dead would look like a lost answer.
+//! WeChat has no idempotency key, and each send spends a consent. So a send whose answer is lost is
+//! `Unknown` and never `Retry`. Each send opens its own connection, because a reused one that is
+//! dead would look like a lost answer.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::time::Duration;
@@ -74,9 +75,11 @@ impl WeChat {
         })
     }
 
-    /// Sends a notification through WeChat, and once more with a new access token if WeChat rejects the token. `Err` is an attempt that ended without an error code from WeChat.
+    /// Sends a notification through WeChat, and once more with a new access token if WeChat rejects
+    /// the token. `Err` is an attempt that ended without an error code from WeChat.
     ///
-    /// The caller applies the timeout. `on_timeout` is the outcome that it then reports, and sending updates it.
+    /// The caller applies the timeout. `on_timeout` is the outcome that it then reports, and
+    /// sending updates it.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -92,7 +95,8 @@ impl WeChat {
         Ok(self.send(&token, body, on_timeout).await?.1)
     }
 
-    /// The JSON of the subscription message for a notice. Fails if its template has no id at WeChat.
+    /// The JSON of the subscription message for a notice. Fails if its template has no id at
+    /// WeChat.
     fn json_body(&self, notice: &Notice) -> Result<Bytes, AttemptOutcome> {
         let template = notice.wechat_id.as_ref();
         let template = template
@@ -125,7 +129,8 @@ impl WeChat {
 
     /// Posts a subscription message. Returns WeChat's `errcode`, and the outcome that it means.
     ///
-    /// While the request is under way, `on_timeout` is `Unknown`, because WeChat may have the message.
+    /// While the request is under way, `on_timeout` is `Unknown`, because WeChat may have the
+    /// message.
     async fn send(
         &self,
         token: &str,
@@ -156,7 +161,8 @@ impl WeChat {
         ))
     }
 
-    /// The cached WeChat access token, or a new one if that is about to expire or is the `rejected` one. The lock stays held, so that only one attempt fetches a token.
+    /// The cached WeChat access token, or a new one if that is about to expire or is the `rejected`
+    /// one. The lock stays held, so that only one attempt fetches a token.
     async fn access_token(&self, rejected: Option<&str>) -> Result<String, AttemptOutcome> {
         let mut cached = self.token.lock().await;
         let now = self.env.clock.monotonic();
@@ -172,7 +178,8 @@ impl WeChat {
         Ok(cached.insert(token).text.clone())
     }
 
-    /// Fetches an access token from WeChat's API, and sets the time at which to replace it, shortly before it expires.
+    /// Fetches an access token from WeChat's API, and sets the time at which to replace it, shortly
+    /// before it expires.
     async fn fetch_token(&self, now: Duration) -> Result<Token, String> {
         // `force_refresh` would end the tokens of the other nodes.
         let body =
@@ -204,7 +211,8 @@ impl WeChat {
     }
 }
 
-/// Posts a JSON `body` to WeChat's API, and parses the JSON response. An error is a short text for the log of attempts.
+/// Posts a JSON `body` to WeChat's API, and parses the JSON response. An error is a short text for
+/// the log of attempts.
 async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Value, String> {
     let headers = [("content-type", "application/json")];
     let response = connection.send(Method::POST, url, &headers, body).await;

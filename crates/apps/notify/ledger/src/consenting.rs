@@ -1,4 +1,5 @@
-//! What a user agrees to: answers, credits, withdrawals, the master switch, and the history of them all.
+//! What a user agrees to: answers, credits, withdrawals, the master switch, and the history of them
+//! all.
 
 use std::sync::Arc;
 
@@ -20,7 +21,9 @@ impl Consent {
     }
 }
 
-/// Builds the reply to a retry of a user's answers to a consent prompt: for each notification template, whether it was accepted. `earlier` has the entries that the first try added to the consent history. Fails if the idempotency key is being reused for other answers.
+/// Builds the reply to a retry of a user's answers to a consent prompt: for each notification
+/// template, whether it was accepted. `earlier` has the entries that the first try added to the
+/// consent history. Fails if the idempotency key is being reused for other answers.
 fn reply_to_retry(
     answers: &Answers,
     templates: &[&Arc<Template>],
@@ -40,7 +43,8 @@ fn reply_to_retry(
     let has_same_options = earlier
         .iter()
         .all(|entry| entry.item == answers.item && entry.is_saved == answers.are_saved);
-    // An acceptance may have been recorded as a rejection, because a saved rejection overrides it. The reverse means other answers.
+    // An acceptance may have been recorded as a rejection, because a saved rejection overrides it.
+    // The reverse means other answers.
     let has_same_answers = accepted
         .iter()
         .zip(&answers.templates)
@@ -53,7 +57,8 @@ fn reply_to_retry(
 }
 
 impl<'b> UserUpdate<'_, 'b> {
-    /// Looks up a notification template. A missing one was either deleted, or this node's metadata does not have it yet.
+    /// Looks up a notification template. A missing one was either deleted, or this node's metadata
+    /// does not have it yet.
     pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, LedgerError> {
         let catalog = self.step.catalog;
         catalog.by_id(id).ok_or(if catalog.was_assigned(id) {
@@ -63,7 +68,9 @@ impl<'b> UserUpdate<'_, 'b> {
         })
     }
 
-    /// Applies a user's answers to a consent prompt for notifications. The reply says for each template whether it is accepted. `request_id` identifies a retry, which changes nothing more.
+    /// Applies a user's answers to a consent prompt for notifications. The reply says for each
+    /// template whether it is accepted. `request_id` identifies a retry, which changes nothing
+    /// more.
     pub fn record_answers(&mut self, answers: &Answers, request_id: u64) -> LedgerResult {
         let templates = answers
             .templates
@@ -111,7 +118,8 @@ impl<'b> UserUpdate<'_, 'b> {
             return Ok(Reply::Accepted(accepted));
         };
 
-        // No limit keeps a user from saying no, so apply the rejections. They are recorded under another request id, so that a retry of the request is not taken for a duplicate.
+        // No limit keeps a user from saying no, so apply the rejections. They are recorded under
+        // another request id, so that a retry of the request is not taken for a duplicate.
         if !self.user_state.is_empty() {
             for (template, accepts) in decisions().filter(|(_, accepts)| !accepts) {
                 let other_request_id = !request_id;
@@ -127,9 +135,11 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Applies a user's acceptance or rejection of one notification template. Returns the entry for the consent history.
+    /// Applies a user's acceptance or rejection of one notification template. Returns the entry for
+    /// the consent history.
     ///
-    /// A one-time consent has credits, each of which allows one message. With `answers.are_saved`, the answer is also remembered for later prompts.
+    /// A one-time consent has credits, each of which allows one message. With `answers.are_saved`,
+    /// the answer is also remembered for later prompts.
     fn apply_answer(
         &mut self,
         template: &Template,
@@ -150,7 +160,9 @@ impl<'b> UserUpdate<'_, 'b> {
             (false, ConsentKind::OneTime) => {}
         }
 
-        // Drop a remembered answer that this one overrides. Any rejection ends a remembered acceptance, or a page would subscribe again without asking. A remembered rejection ends only with a remembered acceptance.
+        // Drop a remembered answer that this one overrides. Any rejection ends a remembered
+        // acceptance, or a page would subscribe again without asking. A remembered rejection ends
+        // only with a remembered acceptance.
         self.profile
             .saved_answers
             .retain(|&(saved_id, saved_accepts)| {
@@ -192,7 +204,9 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Fails unless the user can consent to each of these notification templates, for `item`. Notifications must be switched on, and the partition must have memory left. The user must also stay within the limits on consents, and on credits, each of which allows one message.
+    /// Fails unless the user can consent to each of these notification templates, for `item`.
+    /// Notifications must be switched on, and the partition must have memory left. The user must
+    /// also stay within the limits on consents, and on credits, each of which allows one message.
     fn check_consent_limits(
         &self,
         templates: impl Iterator<Item = u32>,
@@ -229,7 +243,8 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Adds a credit, which allows one message, to the user's consent to a template and item. Creates the consent if it is missing. A long-term consent has no credits.
+    /// Adds a credit, which allows one message, to the user's consent to a template and item.
+    /// Creates the consent if it is missing. A long-term consent has no credits.
     fn add_credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
         match self
             .profile
@@ -250,7 +265,8 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// The index of the consent that allows this message: the one to its item, or else the one to any item.
+    /// The index of the consent that allows this message: the one to its item, or else the one to
+    /// any item.
     pub fn find_consent(&self, message: &Message) -> Result<usize, LedgerError> {
         let find = |item| {
             self.profile
@@ -263,7 +279,8 @@ impl<'b> UserUpdate<'_, 'b> {
             .ok_or(LedgerError::NoConsent)
     }
 
-    /// Spends a credit of the consent at `consent_index` on a message. A one-time consent ends with its last credit.
+    /// Spends a credit of the consent at `consent_index` on a message. A one-time consent ends with
+    /// its last credit.
     pub fn spend_credit(&mut self, consent_index: usize, message: &mut Message) {
         let consent = &mut self.profile.consents[consent_index];
         message.uses_item_consent = consent.item.is_some();
@@ -273,13 +290,15 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Gives the user back the one-time consent that a notification has used up, because the message ends without being sent. A long-term consent is not used up, so it needs no refund.
+    /// Gives the user back the one-time consent that a notification has used up, because the
+    /// message ends without being sent. A long-term consent is not used up, so it needs no refund.
     pub fn refund_credit(&mut self, message: &Message) {
         if self
             .template(message.template)
             .is_ok_and(|template| template.latest.kind == ConsentKind::OneTime)
         {
-            // The credit goes back where it came from: the consent to the message's item, or the consent to any item.
+            // The credit goes back where it came from: the consent to the message's item, or the
+            // consent to any item.
             let item = if message.uses_item_consent {
                 message.item.as_deref()
             } else {
@@ -294,9 +313,11 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Withdraws a user's consents to a notification template, and adds that to the consent history if it changes anything. Returns the counts of cancelled and already sent messages.
+    /// Withdraws a user's consents to a notification template, and adds that to the consent history
+    /// if it changes anything. Returns the counts of cancelled and already sent messages.
     ///
-    /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
+    /// `item` selects the consent to that item, the one without an item if it is empty, or all if
+    /// it is `None`.
     pub fn withdraw_and_record(
         &mut self,
         template: u32,
@@ -322,7 +343,9 @@ impl<'b> UserUpdate<'_, 'b> {
         counts
     }
 
-    /// Removes all of a user's consents to a template, after WeChat has reported that it has no consent of this user. Waiting messages stay, because they also go to the inbox and to other channels.
+    /// Removes all of a user's consents to a template, after WeChat has reported that it has no
+    /// consent of this user. Waiting messages stay, because they also go to the inbox and to other
+    /// channels.
     pub fn revoke_for_wechat(&mut self, template: u32, request_id: u64) {
         self.record_if_changed(|update| {
             update
@@ -336,7 +359,8 @@ impl<'b> UserUpdate<'_, 'b> {
         });
     }
 
-    /// Runs `change`, and adds the entry that it returns to the consent history if it has changed the user's profile or written a record.
+    /// Runs `change`, and adds the entry that it returns to the consent history if it has changed
+    /// the user's profile or written a record.
     fn record_if_changed(&mut self, change: impl FnOnce(&mut Self) -> HistoryEntry) {
         let old_profile = self.profile.clone();
         let old_record_count = self.step.records.len();
@@ -346,9 +370,11 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Removes a user's consents to a template, and cancels their waiting messages and deliveries. Returns the counts of cancelled and already sent messages.
+    /// Removes a user's consents to a template, and cancels their waiting messages and deliveries.
+    /// Returns the counts of cancelled and already sent messages.
     ///
-    /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
+    /// `item` selects the consent to that item, the one without an item if it is empty, or all if
+    /// it is `None`.
     fn withdraw_consents(
         &mut self,
         template: u32,
@@ -360,13 +386,15 @@ impl<'b> UserUpdate<'_, 'b> {
             item: item.map(str::to_owned),
         };
         let (counts, _) = self.cancel(&cancellation, UnsentReason::Withdrawn(request_id));
-        // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn consent goes with it.
+        // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn
+        // consent goes with it.
         self.profile.consents.retain(|consent| {
             consent.template != template
                 || item.is_some_and(|item| consent.item.as_deref().unwrap_or_default() != item)
         });
 
-        // Mark the messages that are already in the inbox, so that no channel retries or resends them.
+        // Mark the messages that are already in the inbox, so that no channel retries or resends
+        // them.
         let unfinished = self.select_messages(|stored_message| {
             stored_message.template == template
                 && stored_message.stage != MessageStage::Unsent
@@ -411,7 +439,8 @@ impl<'b> UserUpdate<'_, 'b> {
         Ok(Reply::Done)
     }
 
-    /// Turns all of the user's notifications on or off, and records a change in the consent history.
+    /// Turns all of the user's notifications on or off, and records a change in the consent
+    /// history.
     pub fn set_enabled(&mut self, is_on: bool, request_id: u64) -> LedgerResult {
         if self.profile.is_disabled == is_on {
             // No rate limit keeps a user from switching off.
@@ -434,7 +463,8 @@ impl<'b> UserUpdate<'_, 'b> {
         Ok(Reply::Done)
     }
 
-    /// Builds a consent history entry for an action that the user takes now. It stores the template's name, which outlasts the template.
+    /// Builds a consent history entry for an action that the user takes now. It stores the
+    /// template's name, which outlasts the template.
     fn history_entry(
         &self,
         action: ConsentAction,
@@ -455,7 +485,8 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Whether the first of `entries`, a tail of the consent history, is the latest acceptance of a consent that the user still has. Such an entry must be kept as evidence of that consent.
+    /// Whether the first of `entries`, a tail of the consent history, is the latest acceptance of a
+    /// consent that the user still has. Such an entry must be kept as evidence of that consent.
     fn proves_current_consent(&self, entries: &[HistoryEntry]) -> bool {
         let Some((
             first @ HistoryEntry {
@@ -480,7 +511,8 @@ impl<'b> UserUpdate<'_, 'b> {
         })
     }
 
-    /// Appends entries to the user's consent history, and stores it. Beyond `HISTORY_MAX`, it drops the oldest entries that are not the evidence of a current consent.
+    /// Appends entries to the user's consent history, and stores it. Beyond `HISTORY_MAX`, it drops
+    /// the oldest entries that are not the evidence of a current consent.
     fn append_history(&mut self, entries: Vec<HistoryEntry>) {
         let mut history = self.user_state.decode_history();
         history.extend(entries);

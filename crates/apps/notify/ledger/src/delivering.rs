@@ -1,4 +1,5 @@
-//! The attempts of channels. Each is recorded before it begins, so a later leader knows that it may have happened.
+//! The attempts of channels. Each is recorded before it begins, so a later leader knows that it may
+//! have happened.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,7 +19,9 @@ impl Delivery {
         self.log.push((now, result));
     }
 
-    /// Counts a running attempt to deliver a notification as failed, because its outcome was never reported. The delivery is due again at once. If it must not be repeated, it ends as unknown instead.
+    /// Counts a running attempt to deliver a notification as failed, because its outcome was never
+    /// reported. The delivery is due again at once. If it must not be repeated, it ends as unknown
+    /// instead.
     fn mark_attempt_lost(&mut self, now: i64) {
         if let DeliveryProgress::Trying {
             is_at_most_once, ..
@@ -43,7 +46,9 @@ impl Delivery {
 }
 
 impl Ledger {
-    /// Records the start of up to `options.count` due delivery attempts through one channel, such as a webhook, and returns them for the sender to make. They are recorded first, so that a later leader knows that they may have happened.
+    /// Records the start of up to `options.count` due delivery attempts through one channel, such
+    /// as a webhook, and returns them for the sender to make. They are recorded first, so that a
+    /// later leader knows that they may have happened.
     pub(crate) fn begin_attempts(
         &mut self,
         step: &mut StepContext<'_>,
@@ -80,7 +85,8 @@ impl Ledger {
 }
 
 impl UserUpdate<'_, '_> {
-    /// Whether an attempt to deliver one of this user's notifications through `channel` is under way, and its lease has not ended.
+    /// Whether an attempt to deliver one of this user's notifications through `channel` is under
+    /// way, and its lease has not ended.
     fn has_running_attempt(&self, channel: &str) -> bool {
         let is_running = |delivery: &Delivery| {
             delivery.channel == channel
@@ -94,7 +100,8 @@ impl UserUpdate<'_, '_> {
 
     /// Records the start of an attempt for a message's due delivery, and returns the attempt.
     ///
-    /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or unknown.
+    /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or
+    /// unknown.
     fn begin_attempt(
         &mut self,
         id: MessageId,
@@ -143,9 +150,11 @@ impl UserUpdate<'_, '_> {
         })
     }
 
-    /// Records the outcome of an attempt to deliver a notification, and schedules a retry if one follows.
+    /// Records the outcome of an attempt to deliver a notification, and schedules a retry if one
+    /// follows.
     ///
-    /// The `ticket` is a random number that identifies the attempt. A report is ignored if it comes twice, or after a later attempt has begun.
+    /// The `ticket` is a random number that identifies the attempt. A report is ignored if it comes
+    /// twice, or after a later attempt has begun.
     pub fn record_attempt_result(
         &mut self,
         AttemptReport {
@@ -205,8 +214,8 @@ impl UserUpdate<'_, '_> {
         Reply::Done
     }
 
-    /// Reopens a message's delivery through `channel` after it has failed, expired or ended as unknown, and extends the message's
-    /// expiry.
+    /// Reopens a message's delivery through `channel` after it has failed, expired or ended as
+    /// unknown, and extends the message's expiry.
     pub fn resend(&mut self, id: MessageId, channel: &str) -> LedgerResult {
         let mut message = self.message(id).ok_or(LedgerError::NoMessage)?;
         let now = self.step.now;

@@ -22,7 +22,8 @@ pub(crate) type LedgerResult = Result<Reply, LedgerError>;
 pub struct StepContext<'a> {
     /// The wall clock, in milliseconds.
     pub now: i64,
-    /// The time may turn out to be later by so much, because the nodes' clocks disagree. Messages last that much longer.
+    /// The time may turn out to be later by so much, because the nodes' clocks disagree. Messages
+    /// last that much longer.
     pub clock_skew_ms: i64,
     /// The templates, as this node knows them.
     pub catalog: &'a TemplateCatalog,
@@ -58,7 +59,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Whether the step has reached a limit on its work, so that the rest has to wait for the next one.
+    /// Whether the step has reached a limit on its work, so that the rest has to wait for the next
+    /// one.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.users_visited.max(self.records.len()) >= STEP_MAX
             || self.bytes_written >= STEP_BYTES_MAX
@@ -90,7 +92,8 @@ pub struct Ledger {
     pub(crate) total_stats: NotifyStats,
     /// How many of the catalogue's deletions have been applied to all users.
     pub(crate) applied_deletions: usize,
-    /// The running sweep: the count of deletions that it applies, and the last user that it has reached.
+    /// The running sweep: the count of deletions that it applies, and the last user that it has
+    /// reached.
     deletion_sweep: Option<(usize, Arc<str>)>,
     /// The tags of the last changed inboxes. `None` until a stream asks for them.
     changed_inboxes: Option<VecDeque<u64>>,
@@ -115,7 +118,8 @@ impl Consent {
 }
 
 impl Ledger {
-    /// An empty ledger. `instance_id` must differ from that of every earlier ledger of the partition.
+    /// An empty ledger. `instance_id` must differ from that of every earlier ledger of the
+    /// partition.
     #[must_use]
     pub fn new(retention_ms: i64, instance_id: u64) -> Ledger {
         Ledger {
@@ -125,7 +129,8 @@ impl Ledger {
         }
     }
 
-    /// Applies the next record of the partition's log to the state of the user in its key. `None` is a tombstone. Returns false if the record cannot be decoded.
+    /// Applies the next record of the partition's log to the state of the user in its key. `None`
+    /// is a tombstone. Returns false if the record cannot be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let Some((kind, Ok(user))) =
             RecordKind::parse_key(key).map(|(kind, user)| (kind, str::from_utf8(user)))
@@ -166,7 +171,9 @@ impl Ledger {
         true
     }
 
-    /// Ends the replay of the partition's log, and builds the in-memory indexes over its users' notification state: the timers, the users by consent, the delivery queue of each channel, and the stats.
+    /// Ends the replay of the partition's log, and builds the in-memory indexes over its users'
+    /// notification state: the timers, the users by consent, the delivery queue of each channel,
+    /// and the stats.
     pub fn finish_replay(&mut self) {
         let mut users = std::mem::take(&mut self.users);
         users.retain(|_, user_state| !user_state.is_empty());
@@ -189,7 +196,8 @@ impl Ledger {
         self.users = users;
     }
 
-    /// Handles one request to this partition's notification state. The records to append go into `step`.
+    /// Handles one request to this partition's notification state. The records to append go into
+    /// `step`.
     ///
     /// Fails if the application was deleted, or if this node's metadata does not have it yet.
     pub fn handle(
@@ -255,17 +263,22 @@ impl Ledger {
         }
     }
 
-    /// Runs the timers of a partition's notification state. First it sends, expires and removes the messages that are due. Then, if templates or applications were deleted, it sweeps through all users to remove their data. It stops at the step's work limit, and the next tick goes on.
+    /// Runs the timers of a partition's notification state. First it sends, expires and removes the
+    /// messages that are due. Then, if templates or applications were deleted, it sweeps through
+    /// all users to remove their data. It stops at the step's work limit, and the next tick goes
+    /// on.
     pub fn tick(&mut self, step: &mut StepContext<'_>) {
         while !step.is_exhausted() {
             let Some(key) = self.timers.due(step.now).next().cloned() else {
                 break;
             };
-            // Every update also processes the user's due messages, so it needs no change of its own.
+            // Every update also processes the user's due messages, so it needs no change of its
+            // own.
             self.update_user(step, &key, |_| ());
         }
         while self.applied_deletions != step.catalog.deletion_count() && !step.is_exhausted() {
-            // Continue the running sweep after its last user, or start one for all deletions so far.
+            // Continue the running sweep after its last user, or start one for all deletions so
+            // far.
             let (deletions, last_key) = self
                 .deletion_sweep
                 .take()
@@ -287,7 +300,8 @@ impl Ledger {
         }
     }
 
-    /// The milliseconds until the timers of this partition's notifications have to run again. It is at least one, so that requests are not starved. `None` if the partition has no users.
+    /// The milliseconds until the timers of this partition's notifications have to run again. It is
+    /// at least one, so that requests are not starved. `None` if the partition has no users.
     #[must_use]
     pub fn next_tick_delay_ms(&self, step: &StepContext<'_>) -> Option<i64> {
         let wait = match self.timers.first() {
@@ -296,7 +310,8 @@ impl Ledger {
             _ if self.applied_deletions != step.catalog.deletion_count() => 0,
             first => first.map_or(i64::MAX, |(due_ms, _)| due_ms.saturating_sub(step.now)),
         };
-        // The wait has an upper limit, because the wall clock and the templates can change without a signal.
+        // The wait has an upper limit, because the wall clock and the templates can change without
+        // a signal.
         Some(wait.clamp(1, TICK_MS_MAX))
     }
 
@@ -320,7 +335,8 @@ impl Ledger {
         Some(self.delivery_queues.get(channel)?.first()?.0)
     }
 
-    /// Iterates over the end users of the application `range.app`, from the key `range.from` on. A user's key is `APPLICATION/USER`.
+    /// Iterates over the end users of the application `range.app`, from the key `range.from` on. A
+    /// user's key is `APPLICATION/USER`.
     pub(crate) fn users_of(
         &self,
         range: UserRange<'_>,
@@ -332,7 +348,8 @@ impl Ledger {
             .take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
-    /// Adds the unfinished deliveries of a notification to the queues of their channels, which are ordered by due time. `key` is the key of the message's user.
+    /// Adds the unfinished deliveries of a notification to the queues of their channels, which are
+    /// ordered by due time. `key` is the key of the message's user.
     pub(crate) fn enqueue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
         for (channel, due_ms) in stored_message.due_times() {
             self.delivery_queues.entry(channel).or_default().insert((
@@ -343,7 +360,8 @@ impl Ledger {
         }
     }
 
-    /// Removes the unfinished deliveries of a notification from the queues of their channels. `key` is the key of the message's user.
+    /// Removes the unfinished deliveries of a notification from the queues of their channels. `key`
+    /// is the key of the message's user.
     pub(crate) fn dequeue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
         for (channel, due_ms) in stored_message.due_times() {
             self.delivery_queues.entry(channel).or_default().remove(&(
@@ -354,7 +372,8 @@ impl Ledger {
         }
     }
 
-    /// Updates the total and the application's stats after those of the user `key` have changed from `before` to `after`.
+    /// Updates the total and the application's stats after those of the user `key` have changed
+    /// from `before` to `after`.
     pub(crate) fn update_stats(&mut self, key: &str, before: NotifyStats, after: NotifyStats) {
         if before == after {
             return;
@@ -375,7 +394,8 @@ impl Ledger {
         }
     }
 
-    /// Remembers that a user's inbox has changed, so that its live streams get woken. Nothing is kept until a stream has asked for changes.
+    /// Remembers that a user's inbox has changed, so that its live streams get woken. Nothing is
+    /// kept until a stream has asked for changes.
     pub(crate) fn record_inbox_change(&mut self, key: &str) {
         let Some(changes) = &mut self.changed_inboxes else {
             return;
@@ -387,9 +407,11 @@ impl Ledger {
         self.change_count += 1;
     }
 
-    /// Lists the hashes of the users whose notification inboxes have changed since the cursor `since`, and returns the next cursor.
+    /// Lists the hashes of the users whose notification inboxes have changed since the cursor
+    /// `since`, and returns the next cursor.
     ///
-    /// Only the latest changes are kept, in memory. So the list is `None` if the cursor is missing, too old, or from before a change of leader. Then any inbox may have changed.
+    /// Only the latest changes are kept, in memory. So the list is `None` if the cursor is missing,
+    /// too old, or from before a change of leader. Then any inbox may have changed.
     fn changes_since(&mut self, since: Option<ChangeCursor>) -> Reply {
         // Changes are recorded only from the first such request on.
         let changes = self.changed_inboxes.get_or_insert_default();

@@ -28,7 +28,8 @@ impl UserState {
 }
 
 impl StoredMessage {
-    /// Whether this notification message belongs in a list with `filter`, by its state or that of its deliveries.
+    /// Whether this notification message belongs in a list with `filter`, by its state or that of
+    /// its deliveries.
     fn matches_filter(&self, filter: Filter) -> bool {
         let unsent_reason = || match self.stage == MessageStage::Unsent {
             true if let State::Unsent(_, unsent_reason) = self.decode().state => {
@@ -59,7 +60,8 @@ impl StoredMessage {
 }
 
 impl Ledger {
-    /// Reads the parts of one user's notification state that `selection` asks for: the profile, the consent history, messages or a page of the inbox. A user who does not exist reads as empty.
+    /// Reads the parts of one user's notification state that `selection` asks for: the profile, the
+    /// consent history, messages or a page of the inbox. A user who does not exist reads as empty.
     pub(crate) fn read_user(
         &self,
         catalog: &TemplateCatalog,
@@ -171,7 +173,9 @@ impl Ledger {
         Reply::Users(page.collect(), users.next().map(|(key, _)| key.to_string()))
     }
 
-    /// Lists up to `limit` notification messages of an application's users that match `filter`. It skips the first `skip` messages of the first user, which the previous page had. The reply has the user key and the offset for the next page, unless the list is complete.
+    /// Lists up to `limit` notification messages of an application's users that match `filter`. It
+    /// skips the first `skip` messages of the first user, which the previous page had. The reply
+    /// has the user key and the offset for the next page, unless the list is complete.
     pub(crate) fn list_messages(
         &self,
         range: UserRange<'_>,

@@ -1,4 +1,5 @@
-//! The requests to a ledger, and its replies. Both travel between nodes by position, so new variants go to the end.
+//! The requests to a ledger, and its replies. Both travel between nodes by position, so new
+//! variants go to the end.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +42,8 @@ pub enum Request {
 pub enum UserOperation {
     /// Records the answers to a prompt.
     RecordAnswers(Answers),
-    /// Withdraws the consents to a template: that to an item, that without one if the item is empty, or all.
+    /// Withdraws the consents to a template: that to an item, that without one if the item is
+    /// empty, or all.
     Withdraw(u32, Option<String>, Origin),
     /// Forgets the remembered answer to a template.
     ForgetAnswer(u32),
@@ -153,7 +155,8 @@ pub struct NewMessage {
 pub struct Cancellation {
     /// Their template.
     pub template: u32,
-    /// Their item. `None` stands for any, and the empty text for those that a consent without an item pays for.
+    /// Their item. `None` stands for any, and the empty text for those that a consent without an
+    /// item pays for.
     pub item: Option<String>,
 }
 
@@ -170,7 +173,8 @@ pub struct AttemptOptions {
     pub retries: usize,
     /// An attempt without an outcome is not repeated, and each user gets one attempt at a time.
     pub is_at_most_once: bool,
-    /// A number that no other request has, and not 0. Two leaders can both begin a first attempt, of which one is lost with its log.
+    /// A number that no other request has, and not 0. Two leaders can both begin a first attempt,
+    /// of which one is lost with its log.
     pub ticket: u64,
 }
 
@@ -221,7 +225,8 @@ pub enum Verdict {
     Untried,
 }
 
-/// A position in a ledger's list of changes: a number that identifies this instance of the ledger, and the count of changes.
+/// A position in a ledger's list of changes: a number that identifies this instance of the ledger,
+/// and the count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeCursor(pub u64, pub u64);
 
@@ -290,19 +295,23 @@ pub enum Reply {
     },
     /// Some users, and the key at which the list goes on.
     Users(Vec<Summary>, Option<String>),
-    /// Some messages with their users' keys, and the key and the count of its messages at which the list goes on.
+    /// Some messages with their users' keys, and the key and the count of its messages at which the
+    /// list goes on.
     Messages(Vec<(String, MessageId, Message)>, Option<(String, usize)>),
     /// The stats of each application.
     Stats(Vec<(String, NotifyStats)>),
-    /// The next cursor, and the hashes of the users with changed inboxes. `None` means that any may have changed.
+    /// The next cursor, and the hashes of the users with changed inboxes. `None` means that any may
+    /// have changed.
     InboxChanges(ChangeCursor, Option<Vec<u64>>),
     /// Attempts to make.
     Attempts(Vec<DeliveryAttempt>),
-    /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.
+    /// Attempts not to make, because their records may be lost. In case they are not, each needs
+    /// its report.
     UncommittedAttempts(Vec<DeliveryAttempt>),
 }
 
-/// Why a request has failed. Only the rejections in a prompt, and the earlier steps of a scan, count nevertheless.
+/// Why a request has failed. Only the rejections in a prompt, and the earlier steps of a scan,
+/// count nevertheless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LedgerError {
     /// The user has no credit and no long-term consent.

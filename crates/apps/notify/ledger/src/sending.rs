@@ -1,4 +1,5 @@
-//! The life of a message: submitted, then cancelled or sent when it is due, read, and at last removed.
+//! The life of a message: submitted, then cancelled or sent when it is due, read, and at last
+//! removed.
 
 use std::sync::Arc;
 
@@ -10,12 +11,14 @@ use crate::user_state::{MessageStage, StoredMessage};
 use crate::user_update::UserUpdate;
 
 impl Cancellation {
-    /// Whether this cancellation selects a notification message: by its template, and optionally by its item, which is what the message is about.
+    /// Whether this cancellation selects a notification message: by its template, and optionally by
+    /// its item, which is what the message is about.
     pub(crate) fn matches(&self, message: &Message) -> bool {
         message.template == self.template
             && match self.item.as_deref() {
                 None => true,
-                // The empty item stands for the messages that a consent without an item has allowed.
+                // The empty item stands for the messages that a consent without an item has
+                // allowed.
                 Some("") => !message.uses_item_consent,
                 item => item == message.item.as_deref(),
             }
@@ -23,7 +26,9 @@ impl Cancellation {
 }
 
 impl Ledger {
-    /// Runs one step of a broadcast: submits the message for the next users with a consent to its template and item. The reply has the counts, and the user key at which the next step goes on.
+    /// Runs one step of a broadcast: submits the message for the next users with a consent to its
+    /// template and item. The reply has the counts, and the user key at which the next step goes
+    /// on.
     pub(crate) fn broadcast(
         &mut self,
         step: &mut StepContext<'_>,
@@ -43,7 +48,8 @@ impl Ledger {
             if step.is_exhausted() {
                 return Ok(Reply::Counts(counts, Some(key.to_string())));
             }
-            // Check the consent itself: two of them can have the same hash, and metadata from an old backup can reuse a template id.
+            // Check the consent itself: two of them can have the same hash, and metadata from an
+            // old backup can reuse a template id.
             let outcome = self.update_user(step, &key, |update| {
                 let has_consent = update
                     .profile
@@ -72,7 +78,9 @@ impl Ledger {
         Ok(Reply::Counts(counts, None))
     }
 
-    /// Cancels the selected scheduled notifications of an application's users in this partition, from `range.from` on. The work of one call is limited. The reply has the counts, and the user key to continue from if any users are left.
+    /// Cancels the selected scheduled notifications of an application's users in this partition,
+    /// from `range.from` on. The work of one call is limited. The reply has the counts, and the
+    /// user key to continue from if any users are left.
     pub(crate) fn cancel_all(
         &mut self,
         step: &mut StepContext<'_>,
@@ -115,7 +123,8 @@ impl Ledger {
 }
 
 impl UserUpdate<'_, '_> {
-    /// Spends one of the user's consents on a message and stores it, and puts it into the inbox if it is due. A retry with the same idempotency key gets the stored message.
+    /// Spends one of the user's consents on a message and stores it, and puts it into the inbox if
+    /// it is due. A retry with the same idempotency key gets the stored message.
     ///
     /// Returns the id, the message, and whether it is new.
     pub fn submit(
@@ -159,7 +168,9 @@ impl UserUpdate<'_, '_> {
         Ok((id, message, true))
     }
 
-    /// Makes space for a new notification if the user has `MESSAGES_MAX`, by removing the oldest finished one. A stored message is what detects a retry of its request, so it stays for at least `KEY_LIFETIME_MS`. Fails if none is that old.
+    /// Makes space for a new notification if the user has `MESSAGES_MAX`, by removing the oldest
+    /// finished one. A stored message is what detects a retry of its request, so it stays for at
+    /// least `KEY_LIFETIME_MS`. Fails if none is that old.
     fn evict_if_full(&mut self) -> Result<(), LedgerError> {
         if self.user_state.messages.len() >= MESSAGES_MAX {
             let is_done = |stored_message: &&StoredMessage| {
@@ -180,7 +191,8 @@ impl UserUpdate<'_, '_> {
         Ok(())
     }
 
-    /// Why a message must not reach the user now: a withdrawn consent, switched-off notifications or a banned template. `None` if it may.
+    /// Why a message must not reach the user now: a withdrawn consent, switched-off notifications
+    /// or a banned template. `None` if it may.
     pub fn blocking_reason(&self, message: &Message) -> Option<UnsentReason> {
         match message.state {
             // The id of the request that withdrew the consent is not stored here, so 0 stands in.
@@ -198,7 +210,8 @@ impl UserUpdate<'_, '_> {
         }
     }
 
-    /// Puts a message into the user's inbox, and makes its deliveries through channels due. If it has expired or is blocked, ends it instead.
+    /// Puts a message into the user's inbox, and makes its deliveries through channels due. If it
+    /// has expired or is blocked, ends it instead.
     fn send(&mut self, message: &mut Message) {
         let now = self.step.now;
         if let Some(reason) = (now >= message.expires)
@@ -228,9 +241,11 @@ impl UserUpdate<'_, '_> {
             .for_each(|delivery| delivery.progress = DeliveryProgress::Waiting(now));
     }
 
-    /// Ends a notification without sending it. Cancels its deliveries, and gives the user back the one-time consent that it had used up.
+    /// Ends a notification without sending it. Cancels its deliveries, and gives the user back the
+    /// one-time consent that it had used up.
     fn end_unsent(&mut self, message: &mut Message, reason: UnsentReason) {
-        // The end time allows for the skew of the nodes' clocks, as the time of a sent message does.
+        // The end time allows for the skew of the nodes' clocks, as the time of a sent message
+        // does.
         message.state = State::Unsent(self.step.now + self.step.clock_skew_ms, reason);
         message
             .deliveries
@@ -239,7 +254,8 @@ impl UserUpdate<'_, '_> {
         self.refund_credit(message);
     }
 
-    /// Does what is due for the user: sends waiting messages, expires open deliveries, and removes messages after their retention.
+    /// Does what is due for the user: sends waiting messages, expires open deliveries, and removes
+    /// messages after their retention.
     pub fn process_due_messages(&mut self) {
         let now = self.step.now;
         let retention_ms = self.retention_ms();
@@ -274,9 +290,11 @@ impl UserUpdate<'_, '_> {
         });
     }
 
-    /// Cancels the user's scheduled notifications that `cancellation` selects, and stores `reason` in them.
+    /// Cancels the user's scheduled notifications that `cancellation` selects, and stores `reason`
+    /// in them.
     ///
-    /// Returns the counts, and whether the selected message that finished last had been sent. The caller uses that to tell whether the cancellation came too late.
+    /// Returns the counts, and whether the selected message that finished last had been sent. The
+    /// caller uses that to tell whether the cancellation came too late.
     pub fn cancel(
         &mut self,
         cancellation: &Cancellation,
@@ -297,7 +315,8 @@ impl UserUpdate<'_, '_> {
                     counts.applied += 1;
                 }
                 State::Unsent(time, earlier_reason) => {
-                    // `reason` has the request's id, so a retry counts what its first try has cancelled.
+                    // `reason` has the request's id, so a retry counts what its first try has
+                    // cancelled.
                     counts.applied += u64::from(earlier_reason == reason);
                     last_finished = last_finished.max((time, false));
                 }
@@ -310,7 +329,8 @@ impl UserUpdate<'_, '_> {
         (counts, last_finished.1)
     }
 
-    /// Cancels the waiting messages that `cancellation` selects. Fails as too late if there is none, and the latest such message was sent.
+    /// Cancels the waiting messages that `cancellation` selects. Fails as too late if there is
+    /// none, and the latest such message was sent.
     pub fn cancel_unless_sent(
         &mut self,
         cancellation: &Cancellation,
@@ -322,7 +342,8 @@ impl UserUpdate<'_, '_> {
         }
     }
 
-    /// Cancels one message of the user. Fails if it was sent, and leaves one that has already ended as it is.
+    /// Cancels one message of the user. Fails if it was sent, and leaves one that has already ended
+    /// as it is.
     pub fn cancel_one(&mut self, id: MessageId, request_id: u64) -> LedgerResult {
         let mut message = self.message(id).ok_or(LedgerError::NoMessage)?;
         match message.state {
@@ -335,7 +356,8 @@ impl UserUpdate<'_, '_> {
         Ok(Reply::Message(id, Box::new(message), false))
     }
 
-    /// Marks the notices with these ids, and all up to the position `until`, as read. The reply has the new unread count.
+    /// Marks the notices with these ids, and all up to the position `until`, as read. The reply has
+    /// the new unread count.
     pub fn mark_read(&mut self, ids: &[MessageId], until: i64) -> Reply {
         for (id, mut message) in self.select_messages(|stored_message| {
             stored_message.stage == MessageStage::Unread

@@ -1,4 +1,5 @@
-//! The records of `__notify`. docs/format/notify.md describes them. They are stored by position, so new variants go to the end.
+//! The records of `__notify`. docs/format/notify.md describes them. They are stored by position, so
+//! new variants go to the end.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,11 +11,13 @@ use serde::{Deserialize, Serialize};
 /// The first byte of every value.
 const VERSION: u8 = 1;
 
-/// The id of a message. It follows from the user and the idempotency key, so a repeated request finds its message.
+/// The id of a message. It follows from the user and the idempotency key, so a repeated request
+/// finds its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 12]);
 
-/// What a user has agreed to, and where channels reach the user. docs/format/notify.md calls this record the head.
+/// What a user has agreed to, and where channels reach the user. docs/format/notify.md calls this
+/// record the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserProfile {
     /// The id of the application.
@@ -130,7 +133,8 @@ pub enum State {
     Waiting,
     /// It is in the inbox.
     Sent {
-        /// When it was sent, or a little later: it is above that of every earlier message of its user.
+        /// When it was sent, or a little later: it is above that of every earlier message of its
+        /// user.
         position: i64,
         /// The user has marked it.
         is_read: bool,
@@ -167,7 +171,8 @@ pub struct Delivery {
     pub attempts: u32,
     /// Those that have failed since it was opened or resent.
     pub failures: u32,
-    /// The number of the request that began the last attempt, until its outcome is reported. Otherwise 0.
+    /// The number of the request that began the last attempt, until its outcome is reported.
+    /// Otherwise 0.
     pub ticket: u64,
     /// The times and results of the last attempts.
     pub log: Vec<(i64, String)>,
@@ -283,7 +288,8 @@ impl FromStr for MessageId {
     }
 }
 
-/// The first bytes of the SHA-256 of some parts. Users choose the parts, so a weaker hash could be made to collide.
+/// The first bytes of the SHA-256 of some parts. Users choose the parts, so a weaker hash could be
+/// made to collide.
 #[must_use]
 pub fn digest<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
     let mut hash = Context::new(&SHA256);

@@ -1,4 +1,5 @@
-//! One user in memory. Each part stays as its record's bytes, because millions of them wait and few are touched.
+//! One user in memory. Each part stays as its record's bytes, because millions of them wait and few
+//! are touched.
 
 use std::ops::{AddAssign, SubAssign};
 
@@ -8,7 +9,8 @@ use crate::stored::{
     DeliveryProgress, HistoryEntry, Message, MessageId, State, UserProfile, decode,
 };
 
-/// The memory of a user beside its records: the entries in two trees, whose nodes are partly empty, and the key's counts.
+/// The memory of a user beside its records: the entries in two trees, whose nodes are partly empty,
+/// and the key's counts.
 const USER_BYTES: usize = 216;
 /// The memory of the index entry for a consent, or for an open delivery.
 const INDEX_BYTES: usize = 64;
@@ -17,8 +19,8 @@ const INDEX_BYTES: usize = 64;
 pub(crate) struct UserState {
     pub profile: Box<[u8]>,
     pub history: Box<[u8]>,
-    /// The user's messages, in the order in which they were submitted. A replay after compaction keeps that order only among those that
-    /// wait.
+    /// The user's messages, in the order in which they were submitted. A replay after compaction
+    /// keeps that order only among those that wait.
     pub messages: Vec<StoredMessage>,
     /// When the user is next due in the ledger's timers.
     pub timer_ms: Option<i64>,
@@ -30,14 +32,16 @@ pub(crate) struct UserState {
 pub(crate) struct StoredMessage {
     pub id: MessageId,
     pub template: u32,
-    /// When the message is due if it waits, its inbox position if it is sent, or else when it ended.
+    /// When the message is due if it waits, its inbox position if it is sent, or else when it
+    /// ended.
     pub time_ms: i64,
     pub stage: MessageStage,
     pub open_deliveries: u8,
     pub failed_deliveries: u8,
     /// An attempt of some channel runs.
     pub has_running_attempt: bool,
-    /// So many seconds after `time`, its open deliveries have expired and their attempts have ended.
+    /// So many seconds after `time`, its open deliveries have expired and their attempts have
+    /// ended.
     open_secs: u32,
     pub bytes: Box<[u8]>,
 }
@@ -96,7 +100,8 @@ impl SubAssign for NotifyStats {
 }
 
 impl StoredMessage {
-    /// Stores `bytes`, the encoding of `message`, with a summary of its state and deliveries that can be read without decoding.
+    /// Stores `bytes`, the encoding of `message`, with a summary of its state and deliveries that
+    /// can be read without decoding.
     pub fn new(id: MessageId, message: &Message, bytes: &[u8]) -> StoredMessage {
         let (time, stage) = match message.state {
             State::Waiting => (message.due, MessageStage::Waiting),
@@ -128,7 +133,8 @@ impl StoredMessage {
                 .iter()
                 .filter_map(|delivery| delivery.progress.attempt_deadline())
         };
-        // How long after `time` the deliveries can stay unfinished: until the message expires, or a running attempt's lease ends.
+        // How long after `time` the deliveries can stay unfinished: until the message expires, or a
+        // running attempt's lease ends.
         let open_ms = attempt_deadlines()
             .fold(message.expires, i64::max)
             .saturating_sub(time)
@@ -156,7 +162,8 @@ impl StoredMessage {
         decode(&self.bytes).unwrap_or_else(|| unreachable!("a slot is made of a message"))
     }
 
-    /// The channel and the due time of each open delivery. It decodes the message only if there is one.
+    /// The channel and the due time of each open delivery. It decodes the message only if there is
+    /// one.
     pub fn due_times(&self) -> impl Iterator<Item = (String, i64)> {
         let deliveries = if self.open_deliveries == 0 {
             Vec::new()
@@ -172,7 +179,8 @@ impl StoredMessage {
         matches!(self.stage, MessageStage::Unread | MessageStage::Read)
     }
 
-    /// When the ledger next has to act on the message: to send it, to expire its deliveries, or to remove it.
+    /// When the ledger next has to act on the message: to send it, to expire its deliveries, or to
+    /// remove it.
     pub fn next_deadline(&self, retention_ms: i64) -> i64 {
         match self.stage {
             MessageStage::Waiting => self.time_ms,
@@ -201,7 +209,8 @@ impl UserState {
         self.messages.iter().position(|stored| stored.id == id)
     }
 
-    /// Replaces or adds a message. The list grows by exactly one, because spare capacity would cost a third more memory.
+    /// Replaces or adds a message. The list grows by exactly one, because spare capacity would cost
+    /// a third more memory.
     pub fn upsert(&mut self, stored: StoredMessage) {
         match self.index_of(stored.id) {
             Some(index) => self.messages[index] = stored,
@@ -219,7 +228,8 @@ impl UserState {
             .min()
     }
 
-    /// Counts the user's messages and deliveries, and estimates their memory. `key` is the user's key.
+    /// Counts the user's messages and deliveries, and estimates their memory. `key` is the user's
+    /// key.
     pub fn stats(&self, key: &str) -> NotifyStats {
         if self.is_empty() {
             return NotifyStats::default();

@@ -1,4 +1,5 @@
-//! The only way to change a user. An update makes the records, and keeps the ledger's indexes and stats in step with them.
+//! The only way to change a user. An update makes the records, and keeps the ledger's indexes and
+//! stats in step with them.
 
 use std::sync::Arc;
 
@@ -18,9 +19,11 @@ pub(crate) struct UserUpdate<'a, 'b> {
 }
 
 impl Ledger {
-    /// Runs `change` on the notification state of the end user `key`, who need not exist yet. The records to append go into `step`.
+    /// Runs `change` on the notification state of the end user `key`, who need not exist yet. The
+    /// records to append go into `step`.
     ///
-    /// Before the change, the user's data of deleted templates is removed. After it, the due messages are processed, and the partition's timers and stats are updated.
+    /// Before the change, the user's data of deleted templates is removed. After it, the due
+    /// messages are processed, and the partition's timers and stats are updated.
     pub(crate) fn update_user<R>(
         &mut self,
         step: &mut StepContext<'_>,
@@ -74,7 +77,8 @@ impl Ledger {
 }
 
 impl UserUpdate<'_, '_> {
-    /// Applies one request that changes a user's consents, contact data or messages. `request_id` lets a retry be recognized.
+    /// Applies one request that changes a user's consents, contact data or messages. `request_id`
+    /// lets a retry be recognized.
     pub fn apply(&mut self, operation: UserOperation, request_id: u64) -> LedgerResult {
         match operation {
             UserOperation::RecordAnswers(answers) => self.record_answers(&answers, request_id),
@@ -131,7 +135,8 @@ impl UserUpdate<'_, '_> {
         }
     }
 
-    /// Fails if the memory for this partition's notifications is used up, or the application has its share of it. Without authentication there are no shares, and only the total counts.
+    /// Fails if the memory for this partition's notifications is used up, or the application has
+    /// its share of it. Without authentication there are no shares, and only the total counts.
     pub fn check_memory(&self) -> Result<(), LedgerError> {
         let bytes_of_app = || {
             self.ledger
@@ -159,7 +164,8 @@ impl UserUpdate<'_, '_> {
         }
     }
 
-    /// Checks the memory limit only if the user does not exist yet. This is for changes of a small, bounded size.
+    /// Checks the memory limit only if the user does not exist yet. This is for changes of a small,
+    /// bounded size.
     pub fn check_memory_for_new_user(&self) -> Result<(), LedgerError> {
         if self.user_state.is_empty() {
             self.check_memory()
@@ -185,7 +191,9 @@ impl UserUpdate<'_, '_> {
             .collect()
     }
 
-    /// Stores a message of the user unless it is unchanged, and updates the delivery queues of its channels. Also flags a changed inbox or a new delivery, so that streams and senders get woken.
+    /// Stores a message of the user unless it is unchanged, and updates the delivery queues of its
+    /// channels. Also flags a changed inbox or a new delivery, so that streams and senders get
+    /// woken.
     pub fn store_message(&mut self, id: MessageId, message: &Message) {
         let bytes = encode(message);
         let stored_message = StoredMessage::new(id, message, &bytes);
@@ -238,7 +246,8 @@ impl UserUpdate<'_, '_> {
         self.profile = UserProfile::default();
     }
 
-    /// Removes the user's data that belongs to a deleted application or template, unless all deletions have been applied to all users already.
+    /// Removes the user's data that belongs to a deleted application or template, unless all
+    /// deletions have been applied to all users already.
     fn purge_deleted(&mut self) {
         let catalog = self.step.catalog;
         if self.ledger.applied_deletions == catalog.deletion_count() {
@@ -256,9 +265,11 @@ impl UserUpdate<'_, '_> {
             .retain(|&(template, _)| !catalog.has_deleted(template));
     }
 
-    /// Stores the user's notification profile if it differs from `before`, and updates the index of users by consent.
+    /// Stores the user's notification profile if it differs from `before`, and updates the index of
+    /// users by consent.
     ///
-    /// A user with no settings, history or messages gets a tombstone. Any other user keeps a profile, because that holds the application's id.
+    /// A user with no settings, history or messages gets a tombstone. Any other user keeps a
+    /// profile, because that holds the application's id.
     fn save_profile(&mut self, before: &UserProfile) {
         let is_blank = self.profile
             == UserProfile {

@@ -15,7 +15,8 @@ use crate::input::{Cancel, Contact, Data, Prompted, Sending};
 /// Items in one page of a list.
 const PAGE_SIZE: usize = 200;
 
-/// A request. Each has the arguments and the answer of the agent's operation, and all but the first begin with an application.
+/// A request. Each has the arguments and the answer of the agent's operation, and all but the first
+/// begin with an application.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotifyRequest {
@@ -59,8 +60,8 @@ pub enum NotifyRequest {
     Erase(String, String),
 }
 
-/// Encodes an outcome for the command line. An error message begins with the code that the HTTP API gives, so that a script can look for
-/// it.
+/// Encodes an outcome for the command line. An error message begins with the code that the HTTP API
+/// gives, so that a script can look for it.
 fn encode_result<T: Serialize>(outcome: NotifyResult<T>) -> Vec<u8> {
     encode_response(&outcome.map_err(|NotifyError { error, reason }| {
         let code = match reason {

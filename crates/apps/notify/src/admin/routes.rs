@@ -1,4 +1,5 @@
-//! Notices, for an application's server. The gateway checks its permissions on the application in the path.
+//! Notices, for an application's server. The gateway checks its permissions on the application in
+//! the path.
 
 use crate::agent::NotifyAgent;
 use crate::failure::{ErrorReason, NotifyError};
@@ -137,7 +138,8 @@ struct IfVersion {
     if_version: Option<u32>,
 }
 
-/// Handles a request to store a notification template. With `if_version`, it fails unless that is the template's current version.
+/// Handles a request to store a notification template. With `if_version`, it fails unless that is
+/// the template's current version.
 async fn put_template(
     call: Call,
     (Query(IfVersion { if_version }), Json(definition)): (Query<IfVersion>, Json<Definition>),
@@ -255,7 +257,8 @@ async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     ))
 }
 
-/// Handles a request to retry a notification's failed delivery through one channel, such as a webhook.
+/// Handles a request to retry a notification's failed delivery through one channel, such as a
+/// webhook.
 async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
@@ -269,7 +272,8 @@ async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Res
     ))
 }
 
-/// Handles a request for a page of the end users who get an application's notifications, 100 by default.
+/// Handles a request for a page of the end users who get an application's notifications, 100 by
+/// default.
 async fn users(call: Call, Query(query): Query<Users>) -> Result<Json<Paged<Summary>>> {
     Ok(Json(
         notify_agent(&call)
@@ -303,7 +307,8 @@ async fn contact(call: Call, Json(contact): Json<Contact>) -> Result<()> {
         .await?)
 }
 
-/// Handles a request to record the notification consents that an end user has given outside the broker. The body lists the accepted and the rejected templates.
+/// Handles a request to record the notification consents that an end user has given outside the
+/// broker. The body lists the accepted and the rejected templates.
 async fn import(call: Call, Json(answers): Json<Prompted>) -> Result<Json<Results>> {
     Ok(Json(
         notify_agent(&call)
@@ -318,7 +323,8 @@ async fn import(call: Call, Json(answers): Json<Prompted>) -> Result<Json<Result
 }
 
 impl From<NotifyError> for Error {
-    /// Converts a notification error into an HTTP error. A specific reason replaces the general error code, so that clients can tell the cases apart.
+    /// Converts a notification error into an HTTP error. A specific reason replaces the general
+    /// error code, so that clients can tell the cases apart.
     fn from(NotifyError { error, reason }: NotifyError) -> Error {
         let error = Error::from(error);
         let code = match reason {

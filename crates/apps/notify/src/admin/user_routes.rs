@@ -1,4 +1,5 @@
-//! Notices, for an end user with a token: consents, the inbox and its stream. Also the page behind the link in a mail.
+//! Notices, for an end user with a token: consents, the inbox and its stream. Also the page behind
+//! the link in a mail.
 
 use crate::agent::NotifyAgent;
 use crate::metrics::STREAMS;
@@ -154,7 +155,8 @@ async fn list(call: Call, Query(query): Query<InboxQuery>) -> Result<Json<Inbox>
     ))
 }
 
-/// Handles an end user's request to mark notifications as read, by their `ids` or up to the inbox position `until`. Returns the new unread count.
+/// Handles an end user's request to mark notifications as read, by their `ids` or up to the inbox
+/// position `until`. Returns the new unread count.
 async fn mark_read(
     call: Call,
     Json(ReadNotices { ids, until }): Json<ReadNotices>,
@@ -168,7 +170,8 @@ async fn mark_read(
     }))
 }
 
-/// Streams an end user's new notifications as Server-Sent Events. It resumes after the inbox position in `Last-Event-ID` or `after`.
+/// Streams an end user's new notifications as Server-Sent Events. It resumes after the inbox
+/// position in `Last-Event-ID` or `after`.
 async fn follow(
     call: Call,
     Query(StreamQuery { after, .. }): Query<StreamQuery>,
@@ -182,10 +185,12 @@ async fn follow(
         .or(after);
     let inbox = subscriber(&call)?.clone().follow(after).await?;
 
-    // An application can make tokens for any number of users, so the limit on streams counts for the application.
+    // An application can make tokens for any number of users, so the limit on streams counts for
+    // the application.
     let quota_owner =
         (!call.gateway().guard().is_auth_disabled()).then_some(subscriber(&call)?.app().into());
-    // Move the connection from the limit on HTTP connections to the limit on streams. That fails if the latter is reached.
+    // Move the connection from the limit on HTTP connections to the limit on streams. That fails if
+    // the latter is reached.
     let slot = call.head.extensions.get::<ConnectionSlot>();
     let counts_as_stream =
         slot.is_some_and(|slot| slot.move_to(&stream_counts(&call.app), quota_owner));
@@ -226,14 +231,16 @@ async fn widget(call: Call, (): ()) -> Result<Response> {
     Ok(http::console::WIDGET.serve(&call.app, &call.head.headers))
 }
 
-/// Shows a page that asks for confirmation. Mail programs follow links to scan them, so a GET must not unsubscribe.
+/// Shows a page that asks for confirmation. Mail programs follow links to scan them, so a GET must
+/// not unsubscribe.
 async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
     Ok(html_page(NotifyAgent::new(call.agent.clone()).unsubscribe_title(call.path_param("token")).map_err(Error::from).map(|title| {
         format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, describe_notices(title))
     })))
 }
 
-/// Handles the unsubscribe link of a notification mail: withdraws the user's consents to that template, and returns a page that confirms it.
+/// Handles the unsubscribe link of a notification mail: withdraws the user's consents to that
+/// template, and returns a page that confirms it.
 async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
     let title = NotifyAgent::new(call.agent.clone())
         .unsubscribe(call.path_param("token"))
@@ -259,7 +266,8 @@ fn describe_notices(title: Option<String>) -> String {
     })
 }
 
-/// Wraps `content` in the HTML page for unsubscribing. An error becomes a page too, because a person reads it.
+/// Wraps `content` in the HTML page for unsubscribing. An error becomes a page too, because a
+/// person reads it.
 fn html_page(content: Result<String>) -> Response {
     let (status, content) = match content {
         Ok(content) => (axum::http::StatusCode::OK, content),
@@ -279,7 +287,8 @@ fn html_page(content: Result<String>) -> Response {
     response
 }
 
-/// Authenticates an end user by the request's bearer token. Only a stream may have the token in its URL, where logs see it.
+/// Authenticates an end user by the request's bearer token. Only a stream may have the token in its
+/// URL, where logs see it.
 fn authenticate(call: &mut Call) -> Result<()> {
     let head = &call.head;
     let in_url = if head.uri.path().ends_with("/me/stream") {
@@ -306,7 +315,8 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
         .ok_or_else(|| internal("the route asks for no token"))
 }
 
-/// Returns the node's shared counter of the HTTP connections that stream notifications, and creates it on first use. Its limit is `notify.max.streams`.
+/// Returns the node's shared counter of the HTTP connections that stream notifications, and creates
+/// it on first use. Its limit is `notify.max.streams`.
 fn stream_counts(app: &AppState) -> Arc<ConnectionCounter> {
     struct Streams(Arc<ConnectionCounter>);
     let weak_gateway = Arc::downgrade(&app.gateway);

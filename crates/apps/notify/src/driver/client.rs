@@ -1,4 +1,5 @@
-//! The client of the ledgers, with a node's permissions: which partition has a user, and what its leader does with a request.
+//! The client of the ledgers, with a node's permissions: which partition has a user, and what its
+//! leader does with a request.
 
 use super::shards::Ledgers;
 use gateway::link::{self};
@@ -35,7 +36,8 @@ pub(crate) struct LedgerClient {
     pub channels: Channels,
     /// The inbox streams of this node, by partition.
     pub(crate) inbox_watches: Mutex<HashMap<i32, InboxWatch>>,
-    /// Each attempt holds this for reading until it has reported. A node that stops takes it for writing, and sets it.
+    /// Each attempt holds this for reading until it has reported. A node that stops takes it for
+    /// writing, and sets it.
     pub(crate) is_closed: Arc<RwLock<bool>>,
 }
 
@@ -125,7 +127,8 @@ impl LedgerClient {
         Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
     }
 
-    /// Sends a request to the leader of a partition of `__notify`, which holds the notification state of its users. Retries across a change of leader.
+    /// Sends a request to the leader of a partition of `__notify`, which holds the notification
+    /// state of its users. Retries across a change of leader.
     pub(crate) async fn call_partition(
         &self,
         partition: i32,
@@ -139,7 +142,8 @@ impl LedgerClient {
         let router = &self.remote.router;
         let ledger_request = LedgerRequest(partition, request);
         let mut deadlines = router.deadlines_after(CALL_TIME_MAX);
-        // Retries end after `NODE_TIMEOUT`, but a request that has reached the leader may take longer.
+        // Retries end after `NODE_TIMEOUT`, but a request that has reached the leader may take
+        // longer.
         deadlines.retry_deadline = router.now() + NODE_TIMEOUT;
         let LedgerReply(reply) = Box::pin(router.call_leader(
             &(NOTIFY_TOPIC.into(), partition),
@@ -159,7 +163,9 @@ impl LedgerClient {
             .await
     }
 
-    /// Sends an operation on an end user's notifications to the leader of that user's partition. `key` is `APPLICATION/USER`, and `app` the application's id. A retry must have the same `request_id`, so that it is applied once.
+    /// Sends an operation on an end user's notifications to the leader of that user's partition.
+    /// `key` is `APPLICATION/USER`, and `app` the application's id. A retry must have the same
+    /// `request_id`, so that it is applied once.
     pub(crate) async fn call_user_with_id(
         &self,
         app: u32,
@@ -179,7 +185,10 @@ impl LedgerClient {
         .await
     }
 
-    /// Runs `scan`, such as a broadcast or a listing, over the next of an application's end users in one partition of `__notify`. It starts at the user key `from`, which is empty at first. The leader limits the work of one call, so the reply has the key to continue from, unless the partition is done.
+    /// Runs `scan`, such as a broadcast or a listing, over the next of an application's end users
+    /// in one partition of `__notify`. It starts at the user key `from`, which is empty at first.
+    /// The leader limits the work of one call, so the reply has the key to continue from, unless
+    /// the partition is done.
     pub(crate) async fn scan_step(
         &self,
         partition: i32,
@@ -198,7 +207,9 @@ impl LedgerClient {
         .await
     }
 
-    /// Broadcasts or cancels a notification for all end users of an application, and sums the counts. It pages through all partitions of `__notify` concurrently. A failure in one does not stop the others.
+    /// Broadcasts or cancels a notification for all end users of an application, and sums the
+    /// counts. It pages through all partitions of `__notify` concurrently. A failure in one does
+    /// not stop the others.
     pub(crate) async fn scan_all(&self, app: &App, scan: &Scan) -> NotifyResult<MessageCounts> {
         let scan_partition = |partition| async move {
             let mut total = MessageCounts::default();
@@ -224,15 +235,18 @@ impl LedgerClient {
 }
 
 impl LedgerClient {
-    /// Handles a request for a partition of `__notify` that this node leads. The ledger is that partition's state: the end users with their consents and notifications.
+    /// Handles a request for a partition of `__notify` that this node leads. The ledger is that
+    /// partition's state: the end users with their consents and notifications.
     ///
-    /// A request for the users whose inboxes have changed is a long poll. It waits up to `CHANGES_WAIT` for a change.
+    /// A request for the users whose inboxes have changed is a long poll. It waits up to
+    /// `CHANGES_WAIT` for a change.
     pub(crate) async fn handle_request(
         self: Arc<LedgerClient>,
         LedgerRequest(partition, request): LedgerRequest,
     ) -> Result<LedgerReply> {
         let call_local = async |request| match self.ledgers.handle(partition, request).await {
-            // This node's metadata lacks the template so far. Fail the call itself as unavailable, because that is temporary.
+            // This node's metadata lacks the template so far. Fail the call itself as unavailable,
+            // because that is temporary.
             Ok(Err(LedgerError::StaleMetadata)) => {
                 Err(NotifyError::from(LedgerError::StaleMetadata).error)
             }

@@ -1,4 +1,5 @@
-//! Notices in the views of `insight`: the open deliveries of each channel, and the notices that are not due yet.
+//! Notices in the views of `insight`: the open deliveries of each channel, and the notices that are
+//! not due yet.
 
 use futures_util::future::BoxFuture;
 use insight::{Inspect, Inspector, ReaderBacklog, RequiredPermission};
@@ -8,7 +9,9 @@ use crate::driver::shards::HostedLedger;
 pub(crate) struct NotifyBacklogs;
 
 impl Inspect for NotifyBacklogs {
-    /// Reports the notifications that wait in the partitions which this node leads, in the form of consumer backlogs. Each delivery channel, such as a webhook, gets one for its unfinished deliveries. Messages that are not due yet appear as `(scheduled)`.
+    /// Reports the notifications that wait in the partitions which this node leads, in the form of
+    /// consumer backlogs. Each delivery channel, such as a webhook, gets one for its unfinished
+    /// deliveries. Messages that are not due yet appear as `(scheduled)`.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,

@@ -1,5 +1,5 @@
-//! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its own sender with its own
-//! concurrency limit, so a dead one delays no other.
+//! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its
+//! own sender with its own concurrency limit, so a dead one delays no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::views::template_of;
 
 /// The time for an attempt's record to be committed, and for its report to arrive.
 const REPORT_TIME: Duration = Duration::from_secs(5);
-/// The shortest and the longest wait for the next attempt. There is a longest, because a ledger does not signal when it has loaded.
+/// The shortest and the longest wait for the next attempt. There is a longest, because a ledger
+/// does not signal when it has loaded.
 const WAIT_MS_MIN: i64 = 20;
 const WAIT_MS_MAX: i64 = 1_000;
 /// How long a node that stops waits for its attempts.
@@ -42,11 +43,14 @@ fn to_millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// Stops the delivery of notifications on this node, and waits up to `STOP_TIME` for running attempts to finish. Each attempt holds the lock `is_closed` for reading, so getting it for writing means that all have finished.
+/// Stops the delivery of notifications on this node, and waits up to `STOP_TIME` for running
+/// attempts to finish. Each attempt holds the lock `is_closed` for reading, so getting it for
+/// writing means that all have finished.
 pub(crate) async fn stop_senders(client: &LedgerClient) {
     let closing = client.is_closed.clone();
     let (closed, is_closed) = tokio::sync::oneshot::channel();
-    // A waiting writer blocks new readers, and so new attempts. It runs in its own task, so that it keeps waiting after the timeout.
+    // A waiting writer blocks new readers, and so new attempts. It runs in its own task, so that it
+    // keeps waiting after the timeout.
     client.remote.spawn(async move {
         *closing.write().await = true;
         let _ = closed.send(());
@@ -54,7 +58,9 @@ pub(crate) async fn stop_senders(client: &LedgerClient) {
     timeout(STOP_TIME, is_closed).await;
 }
 
-/// Periodically logs two problems of notifications: deliveries that wait for a channel, such as a webhook, which is not configured on this node, and partitions whose memory limit is reached. It also keeps the metric of those deliveries current.
+/// Periodically logs two problems of notifications: deliveries that wait for a channel, such as a
+/// webhook, which is not configured on this node, and partitions whose memory limit is reached. It
+/// also keeps the metric of those deliveries current.
 pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
     let mut checks_until_warning = 0;
     loop {
@@ -92,7 +98,8 @@ pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
     }
 }
 
-/// Delivers notices through one channel, such as a webhook, until the node stops. It takes the due attempts from the partitions that this node leads, up to the channel's concurrency at a time.
+/// Delivers notices through one channel, such as a webhook, until the node stops. It takes the due
+/// attempts from the partitions that this node leads, up to the channel's concurrency at a time.
 pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
     let mut change_signal = ledgers.subscribe();
@@ -104,7 +111,8 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
         due_partitions.sort_unstable_by_key(|&(_, due_ms)| due_ms);
         for (partition, _) in due_partitions.iter().filter(|&&(_, due_ms)| due_ms <= now) {
             while running.try_join_next().is_some() {}
-            // Each attempt holds this guard until it has reported, so that a stopping node waits for it.
+            // Each attempt holds this guard until it has reported, so that a stopping node waits
+            // for it.
             let is_closed = Arc::new(client.is_closed.clone().read_owned().await);
             if **is_closed {
                 return;
@@ -151,7 +159,9 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
     }
 }
 
-/// Makes one attempt to deliver a notice through a channel, and reports the outcome to the leader of the user's partition. If the record of the attempt's start may be lost, it makes none and reports the attempt as not tried.
+/// Makes one attempt to deliver a notice through a channel, and reports the outcome to the leader
+/// of the user's partition. If the record of the attempt's start may be lost, it makes none and
+/// reports the attempt as not tried.
 async fn deliver(
     client: Arc<LedgerClient>,
     channel: Arc<Channel>,
@@ -169,7 +179,8 @@ async fn deliver(
 
     let retry =
         |not_before: Option<Duration>| match channel.retry_delays.get(delivery.failures as usize) {
-            // Up to a tenth more, so that the deliveries that failed together do not return together.
+            // Up to a tenth more, so that the deliveries that failed together do not return
+            // together.
             Some(pause) => Verdict::Retry(to_millis(
                 not_before
                     .unwrap_or_default()
@@ -210,7 +221,8 @@ async fn deliver(
     };
 
     let request_id = client.random();
-    // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
+    // The partition may have another leader by now. Without the report, that would repeat the
+    // attempt or call it unknown.
     while let Err(failure) = client
         .call_user_with_id(
             attempt.app,
@@ -228,7 +240,8 @@ async fn deliver(
     }
 }
 
-/// Renders the notification that a delivery attempt hands to its channel. `None` if this node does not know its template or application, or if the message has not reached the user's inbox.
+/// Renders the notification that a delivery attempt hands to its channel. `None` if this node does
+/// not know its template or application, or if the message has not reached the user's inbox.
 fn render_notice(
     client: &LedgerClient,
     DeliveryAttempt {
@@ -251,8 +264,8 @@ fn render_notice(
         return None;
     };
 
-    // Take the WeChat id from the latest version if that has the same fields, so that an operator can correct a wrong id for messages
-    // that exist.
+    // Take the WeChat id from the latest version if that has the same fields, so that an operator
+    // can correct a wrong id for messages that exist.
     let latest = &*catalog.by_id(message.template)?.latest;
     let has_same_fields = latest
         .fields

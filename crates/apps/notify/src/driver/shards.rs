@@ -1,7 +1,7 @@
 //! Runs a ledger of notices over each partition of `__notify` that this node leads.
 //!
-//! Every reply waits for all earlier records of its partition, also that of a read. So no inbox shows a message, and no channel
-//! makes an attempt, that a crash could undo.
+//! Every reply waits for all earlier records of its partition, also that of a read. So no inbox
+//! shows a message, and no channel makes an attempt, that a crash could undo.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,8 @@ pub(crate) struct HostedLedger {
 }
 
 impl Ledgers {
-    /// Creates the coordinator that runs the notification state, called a ledger, for each partition of `__notify` that this node leads.
+    /// Creates the coordinator that runs the notification state, called a ledger, for each
+    /// partition of `__notify` that this node leads.
     pub(crate) fn new(node: Arc<Node>) -> Ledgers {
         let change_signal = watch::Sender::new(());
         let env = node.env.clone();
@@ -76,7 +77,8 @@ impl Ledgers {
         self.change_signal.subscribe()
     }
 
-    /// Lists the partitions that have unfinished notification deliveries through `channel`, such as a webhook. Each comes with the time in milliseconds at which its next attempt is due.
+    /// Lists the partitions that have unfinished notification deliveries through `channel`, such as
+    /// a webhook. Each comes with the time in milliseconds at which its next attempt is due.
     #[must_use]
     pub fn next_attempts(&self, channel: &str) -> Vec<(i32, i64)> {
         let mut due_times = Vec::new();
@@ -121,7 +123,9 @@ impl HostedLedger {
         self.node.config().notify.state_bytes_max / partitions
     }
 
-    /// Runs `change`, which is a request or a timer tick, on the partition's notification state (the ledger). Returns the records to append, and the reply if `change` gives one. The reply waits until these and all earlier records are committed.
+    /// Runs `change`, which is a request or a timer tick, on the partition's notification state
+    /// (the ledger). Returns the records to append, and the reply if `change` gives one. The reply
+    /// waits until these and all earlier records are committed.
     fn run_step(
         &mut self,
         now: Duration,
@@ -139,7 +143,8 @@ impl HostedLedger {
             .next_tick_delay_ms(&context)
             .map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
 
-        // After a request, keep an earlier tick that is scheduled already. Otherwise a stream of requests would postpone it forever.
+        // After a request, keep an earlier tick that is scheduled already. Otherwise a stream of
+        // requests would postpone it forever.
         self.next_tick = if replies.is_empty() {
             due
         } else {
@@ -192,7 +197,8 @@ impl Machine for HostedLedger {
         }
     }
 
-    /// Runs after a new leader has replayed the partition. Logs the unreadable records, builds the indexes of the notification state, and runs the timers at once.
+    /// Runs after a new leader has replayed the partition. Logs the unreadable records, builds the
+    /// indexes of the notification state, and runs the timers at once.
     fn finish_replay(&mut self, now: Duration) {
         if self.unreadable_records > 0 {
             tracing::error!(
@@ -237,7 +243,9 @@ impl Machine for HostedLedger {
         request.may_write()
     }
 
-    /// Whether the partition can take the records of `request`: it needs enough in-sync replicas and free disk space. Only requests that add a client's data count as client writes, so that rejections and cancellations still work on a nearly full disk.
+    /// Whether the partition can take the records of `request`: it needs enough in-sync replicas
+    /// and free disk space. Only requests that add a client's data count as client writes, so that
+    /// rejections and cancellations still work on a nearly full disk.
     fn has_capacity(partition: &Arc<Partition>, request: Option<&Request>) -> bool {
         let for_client = match request {
             // It writes only tombstones, which a full disk takes.
@@ -247,7 +255,8 @@ impl Machine for HostedLedger {
             }) => return true,
             Some(Request::User { operation, .. }) => match operation {
                 UserOperation::RecordAnswers(answers) => {
-                    // Each pair is a notification template, and whether the user accepts it. An answer with a rejection must get through.
+                    // Each pair is a notification template, and whether the user accepts it. An
+                    // answer with a rejection must get through.
                     answers.templates.iter().all(|&(_, accepts)| accepts)
                 }
                 operation => {
@@ -280,7 +289,9 @@ impl Machine for HostedLedger {
 
     /// Replaces a reply whose records may not have been committed with an error.
     ///
-    /// A reply that starts notification deliveries is the exception. Its records may still survive, and would then show attempts that nobody makes. So the attempts are returned as uncommitted, and the sender reports them as not tried.
+    /// A reply that starts notification deliveries is the exception. Its records may still survive,
+    /// and would then show attempts that nobody makes. So the attempts are returned as uncommitted,
+    /// and the sender reports them as not tried.
     fn fail_reply(result: LeaderResult, cause: ShardError) -> LeaderResult {
         match result {
             Ok(Ok(Reply::Attempts(attempts))) => Ok(Ok(Reply::UncommittedAttempts(attempts))),

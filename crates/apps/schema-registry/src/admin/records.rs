@@ -1,4 +1,5 @@
-//! Decodes and encodes the keys and values of the HTTP API's records by their schemas, with the caller's permissions.
+//! Decodes and encodes the keys and values of the HTTP API's records by their schemas, with the
+//! caller's permissions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use tokio::runtime::Handle;
 use crate::agent::RegistryAgent;
 use crate::parsing::ParsedSchema;
 
-/// How long schemas are cached. A stream then asks again, so it notices a lost permission and a registry that is back.
+/// How long schemas are cached. A stream then asks again, so it notices a lost permission and a
+/// registry that is back.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// The schemas of one search or stream.
@@ -46,8 +48,8 @@ impl SchemaDecoder {
         }
     }
 
-    /// Returns the schema for an id or GUID, from the cache or else from the registry. `None` if it is unknown, denied or unavailable.
-    /// Blocks the calling thread.
+    /// Returns the schema for an id or GUID, from the cache or else from the registry. `None` if it
+    /// is unknown, denied or unavailable. Blocks the calling thread.
     fn schema(&self, schema_id: SchemaId) -> Option<Arc<ParsedSchema>> {
         let now = self.agent.gateway().env().clock.monotonic();
         {
@@ -85,7 +87,8 @@ impl SchemaDecoder {
 }
 
 impl Decoder for SchemaDecoder {
-    /// Decodes a record's key and value to JSON, each with the schema that its prefix or its header names. A part is `None` if it is null, or its schema is not available.
+    /// Decodes a record's key and value to JSON, each with the schema that its prefix or its header
+    /// names. A part is `None` if it is null, or its schema is not available.
     fn decode(&self, (key, value, headers): RecordParts<'_>) -> DecodedRecord {
         let decode_part = |side: RecordSide, bytes: Option<&[u8]>| {
             let header = headers
@@ -114,7 +117,8 @@ impl Decoder for SchemaDecoder {
     }
 }
 
-/// Encodes the JSON keys and values of `records` with the chosen schemas, and puts the schema id before each. A null key or value stays null.
+/// Encodes the JSON keys and values of `records` with the chosen schemas, and puts the schema id
+/// before each. A null key or value stays null.
 pub(super) async fn encode(
     call: &Call,
     mut records: Vec<RecordInput>,

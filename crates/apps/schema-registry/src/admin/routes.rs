@@ -1,4 +1,5 @@
-//! Confluent's REST API of the schema registry. Each route becomes one call of the gateway, which checks the permissions.
+//! Confluent's REST API of the schema registry. Each route becomes one call of the gateway, which
+//! checks the permissions.
 //!
 //! Clients differ, so unknown parameters and the media type of a body are ignored.
 
@@ -90,7 +91,8 @@ const ROUTES: &[(&str, RouteParser)] = &[
     ("DELETE /mode/{subject}", |request| plain_call(RegistryCall::DeleteMode { subject: request.optional_subject() })),
 ];
 
-/// Builds the call that checks a schema's compatibility, against the version in the path if there is one. Without `verbose`, the response has only `is_compatible`.
+/// Builds the call that checks a schema's compatibility, against the version in the path if there
+/// is one. Without `verbose`, the response has only `is_compatible`.
 fn check_compatibility(request: &Request<'_>) -> Result<RouteAction> {
     let against = Some(request.call.path_param("version"))
         .filter(|version| !version.is_empty())
@@ -130,7 +132,8 @@ fn get_mode(request: &Request<'_>) -> Result<RouteAction> {
     })
 }
 
-/// Parses the body of `PUT /config`. Unsupported fields are an error, unless they are null, false or empty.
+/// Parses the body of `PUT /config`. Unsupported fields are an error, unless they are null, false
+/// or empty.
 fn set_config(request: &Request<'_>) -> Result<RouteAction> {
     let mut config = Config::default();
     for (name, value) in request.json::<Map<String, Value>>()? {
@@ -159,7 +162,8 @@ fn set_config(request: &Request<'_>) -> Result<RouteAction> {
             config,
         },
         |_, config| {
-            // The response to a PUT says `compatibility`, where the stored config says `compatibilityLevel`.
+            // The response to a PUT says `compatibility`, where the stored config says
+            // `compatibilityLevel`.
             let fields = config.as_object().into_iter().flatten();
             fields
                 .map(|(name, value)| (name.trim_end_matches("Level"), value.clone()))
@@ -274,7 +278,8 @@ impl Request<'_> {
         })
     }
 
-    /// Builds the registry call that gets the version of a subject which the request's path names. The query says whether soft-deleted versions count.
+    /// Builds the registry call that gets the version of a subject which the request's path names.
+    /// The query says whether soft-deleted versions count.
     fn version_call(&self) -> Result<RegistryCall> {
         Ok(RegistryCall::Version {
             subject: self.subject(),
@@ -310,7 +315,8 @@ impl Request<'_> {
         })
     }
 
-    /// Parses the HTTP request with `parser`, calls the schema registry, and converts the result. With `format=serialized`, a Protobuf schema is returned as its descriptor.
+    /// Parses the HTTP request with `parser`, calls the schema registry, and converts the result.
+    /// With `format=serialized`, a Protobuf schema is returned as its descriptor.
     async fn execute(&self, parser: RouteParser) -> Result<Value> {
         let (call, convert) = match parser(self)? {
             RouteAction::Respond(response) => return Ok(response),
@@ -338,7 +344,8 @@ fn in_default_context(subject: &str) -> String {
     subject.strip_prefix(":.:").unwrap_or(subject).to_owned()
 }
 
-/// Serves one request of Confluent's schema registry API. A string result is a schema's text, and is sent as it is.
+/// Serves one request of Confluent's schema registry API. A string result is a schema's text, and
+/// is sent as it is.
 async fn handle(call: Call, body: Bytes, parser: RouteParser) -> http::error::Result<Response> {
     let request = Request {
         call: &call,
@@ -373,7 +380,8 @@ fn router_error_response(error: Error) -> Response {
     )
 }
 
-/// The paths of the schema registry. The console uses the second, because a browser sends its cookie only below `/api/v1`.
+/// The paths of the schema registry. The console uses the second, because a browser sends its
+/// cookie only below `/api/v1`.
 const PATH_PREFIXES: [&str; 2] = ["/registry", "/api/v1/registry"];
 
 /// What the registry adds to the HTTP API.
@@ -401,7 +409,8 @@ impl SchemaRegistry for RegistryApi {
     }
 }
 
-/// Builds the HTTP routes of Confluent's schema registry API. Each is served under `/registry`, with and without a trailing slash, and under `/api/v1/registry`.
+/// Builds the HTTP routes of Confluent's schema registry API. Each is served under `/registry`,
+/// with and without a trailing slash, and under `/api/v1/registry`.
 #[must_use]
 pub fn routes() -> Vec<Route> {
     let all_spellings = |&(line, parser): &(&str, RouteParser)| {
@@ -416,7 +425,8 @@ pub fn routes() -> Vec<Route> {
             let handler: Box<Handler> =
                 Box::new(move |call, body| Box::pin(handle(call, body, parser)));
             let route = Route::new(&line, RequiredAccess::Authenticated, "", |_| {}, handler);
-            // A look-up and a compatibility check are POSTs that change nothing, so they can be cancelled.
+            // A look-up and a compatibility check are POSTs that change nothing, so they can be
+            // cancelled.
             let is_read_only = route.path.contains("/compatibility/")
                 || line.starts_with("POST") && !line.contains("/versions");
             Route {

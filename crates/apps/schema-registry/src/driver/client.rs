@@ -76,7 +76,8 @@ impl RegistryClient {
         }
     }
 
-    /// Handles a registry request that a node has sent to this node as the leader of `__schemas`. The request and the response travel as JSON.
+    /// Handles a registry request that a node has sent to this node as the leader of `__schemas`.
+    /// The request and the response travel as JSON.
     async fn handle(self: Arc<Self>, encoded: LeaderRequest) -> gateway::Result<JsonResponse> {
         let request =
             serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.error(error))?;
@@ -110,7 +111,9 @@ pub(crate) fn has_schemas_topic(client: &RegistryClient) -> bool {
         .is_some_and(|topic| topic.internal)
 }
 
-/// Sends a request to the leader of the schema registry's topic, and retries during a change of leader. Before that topic exists, reads get the result of an empty registry, and changes are rejected.
+/// Sends a request to the leader of the schema registry's topic, and retries during a change of
+/// leader. Before that topic exists, reads get the result of an empty registry, and changes are
+/// rejected.
 pub(crate) async fn call_leader(
     client: &RegistryClient,
     request: &Request,
@@ -127,7 +130,8 @@ pub(crate) async fn call_leader(
     }
 
     if !has_schemas_topic(client) {
-        // Run the request on an empty registry. The time 0 does not matter, because a request that would write records is rejected.
+        // Run the request on an empty registry. The time 0 does not matter, because a request that
+        // would write records is rejected.
         let (reply, records) = Registry::default().handle(0, request.clone());
         RegistryErrorCode::NO_LEADER.ensure(
             records.is_empty(),
@@ -145,7 +149,8 @@ pub(crate) async fn call_leader(
         .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
 }
 
-/// Serves the registry requests of other nodes. Also lets this node's partitions look up the schema ids of a subject, to validate produced records. A failed look-up gives `None`.
+/// Serves the registry requests of other nodes. Also lets this node's partitions look up the schema
+/// ids of a subject, to validate produced records. A failed look-up gives `None`.
 pub(crate) fn serve(client: &Arc<RegistryClient>) {
     client.remote.router.serve(client, RegistryClient::handle);
     let weak = Arc::downgrade(client);

@@ -1,6 +1,7 @@
 //! Runs the schema registry over the first partition of `__schemas`, if this node leads it.
 //!
-//! Every reply waits for all earlier records, also that of a read. So no client gets an id that a crash could give to another schema.
+//! Every reply waits for all earlier records, also that of a read. So no client gets an id that a
+//! crash could give to another schema.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,13 +57,15 @@ impl LocalRegistry {
         }
     }
 
-    /// Handles a request in the schema registry, if this node leads its topic. The reply waits until all earlier records are committed.
+    /// Handles a request in the schema registry, if this node leads its topic. The reply waits
+    /// until all earlier records are committed.
     pub async fn handle(&self, request: Request) -> LeaderResult {
         let shard = self
             .coordinator
             .shard(0)
             .ok_or(unavailable_message(ShardError::NotCoordinator))?;
-        // While the topic takes no records, a producer must still be able to start, so a schema that is registered already is only looked up.
+        // While the topic takes no records, a producer must still be able to start, so a schema
+        // that is registered already is only looked up.
         if let Request::Register { subject, draft, .. } = &request
             // The id is 0 unless the client has chosen one, as for an import.
             && draft.definition.id == 0
@@ -93,7 +96,9 @@ fn unavailable_message(cause: ShardError) -> &'static str {
     }
 }
 
-/// The name prefix of the schema subjects that share one per-user limit with `subject`. It comes from the longest prefix that an ACL allows, for the subject itself or for its topic. `None` if there is no such prefix, as when an ACL allows the exact name.
+/// The name prefix of the schema subjects that share one per-user limit with `subject`. It comes
+/// from the longest prefix that an ACL allows, for the subject itself or for its topic. `None` if
+/// there is no such prefix, as when an ACL allows the exact name.
 fn quota_scope(acls: &Acls, subject: &str) -> Option<String> {
     let name = format!("{SCHEMA_ACL_PREFIX}{subject}");
     let subject_scope = acls
@@ -149,7 +154,9 @@ impl Machine for RegistryMachine {
         self.damaged_records = self.damaged_records.saturating_add(records);
     }
 
-    /// Runs after a new leader has replayed the registry's topic. It tells the registry of records that may be lost, through damage, a restored backup or a recovery, so that no schema id is given out twice.
+    /// Runs after a new leader has replayed the registry's topic. It tells the registry of records
+    /// that may be lost, through damage, a restored backup or a recovery, so that no schema id is
+    /// given out twice.
     fn finish_replay(&mut self, _: Duration) {
         let node = &self.replicas.node;
         let now_ms = node.env.clock.wall_ms();
@@ -169,7 +176,9 @@ impl Machine for RegistryMachine {
         }
     }
 
-    /// Handles one request in the schema registry, within the per-user limits, and counts a rejection at a limit in the metrics. Returns the records to append, and the reply, which waits until they and all earlier records are committed.
+    /// Handles one request in the schema registry, within the per-user limits, and counts a
+    /// rejection at a limit in the metrics. Returns the records to append, and the reply, which
+    /// waits until they and all earlier records are committed.
     fn handle_request(
         &mut self,
         _: Duration,

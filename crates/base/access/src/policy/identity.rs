@@ -15,11 +15,14 @@ use crate::quota::{EntityName, QuotaEntity};
 use crate::user_id::{Deletion, UserId};
 
 impl Policy {
-    /// Returns the id of the user that has this name now, or `None` if the user is deleted. The first user with a name has the default id, and each deletion assigns a new id to the next one.
+    /// Returns the id of the user that has this name now, or `None` if the user is deleted. The
+    /// first user with a name has the default id, and each deletion assigns a new id to the next
+    /// one.
     #[must_use]
     pub fn user_id(&self, user: &str) -> Option<UserId> {
         match self.deletions.get(user) {
-            // Names with this suffix are reserved for deleted users, but an earlier release may have stored a password for one.
+            // Names with this suffix are reserved for deleted users, but an earlier release may
+            // have stored a password for one.
             None if user.ends_with(DELETED_SUFFIX) && !self.users.contains_key(user) => None,
             None => Some(UserId::default()),
             Some(deletion) => deletion.has_successor.then_some(deletion.successor),
@@ -40,9 +43,12 @@ impl Policy {
             .filter(move |acl| Some(&acl.principal) == principal.as_ref())
     }
 
-    /// Returns those ACLs of a user that have to survive its deletion. They are rewritten to the principal `User:NAME (deleted)`.
+    /// Returns those ACLs of a user that have to survive its deletion. They are rewritten to the
+    /// principal `User:NAME (deleted)`.
     ///
-    /// Deny ACLs survive, because the broker may still act for the user, for example by delivering its delayed messages. With `allow.everyone.if.no.acl.found` (`allows_without_acl`), the last ACL on a resource survives too. Removing it would open that resource to everybody.
+    /// Deny ACLs survive, because the broker may still act for the user, for example by delivering
+    /// its delayed messages. With `allow.everyone.if.no.acl.found` (`allows_without_acl`), the last
+    /// ACL on a resource survives too. Removing it would open that resource to everybody.
     #[must_use]
     pub fn acls_surviving_deletion(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
         let has_other_user = |acl: &Acl| {
@@ -92,9 +98,12 @@ impl Policy {
                 .any(|token| token.belongs_to(&principal))
     }
 
-    /// Returns the update that the tombstones of deleted users need before `change` is applied, if any. A tombstone blocks logins under the deleted name.
+    /// Returns the update that the tombstones of deleted users need before `change` is applied, if
+    /// any. A tombstone blocks logins under the deleted name.
     ///
-    /// Setting a password or an allow ACL for such a name creates a new user, so the tombstone is marked as reused. Deleting a user while the tombstones are at their limit evicts the oldest one that was not reused.
+    /// Setting a password or an allow ACL for such a name creates a new user, so the tombstone is
+    /// marked as reused. Deleting a user while the tombstones are at their limit evicts the oldest
+    /// one that was not reused.
     #[must_use]
     pub fn tombstone_update_for(&self, change: &PolicyChange) -> Option<PolicyChange> {
         let user = match change {
@@ -129,7 +138,8 @@ impl Policy {
         Some(PolicyChange::SetDeletion(user.to_owned(), Some(reused)))
     }
 
-    /// Checks that a user can be deleted. Fails for `*` and `ANONYMOUS` unless they have a password, and for a user who is already deleted and no longer referenced.
+    /// Checks that a user can be deleted. Fails for `*` and `ANONYMOUS` unless they have a
+    /// password, and for a user who is already deleted and no longer referenced.
     pub(super) fn check_deletion(&self, user: &str) -> Result<(), PolicyError> {
         check_name("A user's name", user.as_bytes())?;
         ensure(
@@ -142,7 +152,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Removes a user's credentials, ACLs, quotas and delegation tokens, and stores a tombstone. `successor` is the id for the next user with the same name.
+    /// Removes a user's credentials, ACLs, quotas and delegation tokens, and stores a tombstone.
+    /// `successor` is the id for the next user with the same name.
     pub(super) fn delete_user(&mut self, user: &str, at_ms: i64, successor: UserId) {
         let credentials = self.users.get(user).cloned().unwrap_or_default();
         for hash in credentials.into_keys() {
@@ -164,7 +175,8 @@ impl Policy {
             Arc::make_mut(&mut self.quotas).remove(&entity);
         }
 
-        // Tokens that the user may only renew go too, because a renewer could read a token's secret.
+        // Tokens that the user may only renew go too, because a renewer could read a token's
+        // secret.
         let principal = principal_of(user);
         Arc::make_mut(&mut self.tokens).retain(|_, token| !token.belongs_to(&principal));
 

@@ -103,7 +103,8 @@ impl Disk for SystemDisk {
         };
 
         let file = options.open(path)?;
-        // A file system without direct I/O fails here or at the first write. Writes then use the page cache.
+        // A file system without direct I/O fails here or at the first write. Writes then use the
+        // page cache.
         let direct = mode == OpenMode::Direct && os::enable_direct_io(&file).is_ok();
         Ok(Arc::new(SystemFile {
             file,
@@ -166,16 +167,19 @@ impl Disk for SystemDisk {
         std::fs::File::open(path)?.sync_all()
     }
 
-    /// Makes all changes in the directory `path` and below it durable. Uses `syncfs`, and then also syncs file by file if this kernel's `syncfs` does not report write errors.
+    /// Makes all changes in the directory `path` and below it durable. Uses `syncfs`, and then also
+    /// syncs file by file if this kernel's `syncfs` does not report write errors.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        // A descriptor that was opened earlier also sees write errors that the kernel has already reported to others.
+        // A descriptor that was opened earlier also sees write errors that the kernel has already
+        // reported to others.
         let already_open = self.watched_dirs.lock().get(path).cloned();
         let watched_dir = match already_open {
             Some(watched_dir) => watched_dir,
             None => WatchedDir::new(std::fs::File::open(path)?),
         };
 
-        // Even where it hides errors, this writes the files much faster than one sync after another.
+        // Even where it hides errors, this writes the files much faster than one sync after
+        // another.
         os::sync_file_system(&watched_dir.dir)?;
         if os::file_system_sync_reports_errors() {
             return Ok(());
@@ -184,7 +188,8 @@ impl Disk for SystemDisk {
     }
 
     fn watch_write_errors(&self, path: &Path) -> io::Result<()> {
-        // Fill the cache of this check now. Its first call opens a file, which may be impossible when the result is needed.
+        // Fill the cache of this check now. Its first call opens a file, which may be impossible
+        // when the result is needed.
         os::file_system_sync_reports_errors();
         let watched_dir = WatchedDir::new(std::fs::File::open(path)?);
         self.watched_dirs
@@ -229,7 +234,8 @@ impl Disk for SystemDisk {
         path.exists()
     }
 
-    /// Takes an exclusive lock on a file, which is created if missing. Fails with `WouldBlock` if another process holds the lock.
+    /// Takes an exclusive lock on a file, which is created if missing. Fails with `WouldBlock` if
+    /// another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         let file = std::fs::OpenOptions::new()
             .read(true)
@@ -254,7 +260,8 @@ impl Disk for SystemDisk {
     }
 
     fn open_files_max(&self) -> usize {
-        // Use three fifths of the process's limit. The rest is for connections and for files that are open only briefly.
+        // Use three fifths of the process's limit. The rest is for connections and for files that
+        // are open only briefly.
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let limit = limit
             .and_then(|limit| usize::try_from(limit).ok())
@@ -278,7 +285,8 @@ impl File for SystemFile {
         std::os::unix::fs::FileExt::read_at(&self.file, bytes, position)
     }
 
-    /// Reads only from the page cache, and fails with `WouldBlock` instead of waiting for the disk. Falls back to an ordinary read on file systems that do not support this.
+    /// Reads only from the page cache, and fails with `WouldBlock` instead of waiting for the disk.
+    /// Falls back to an ordinary read on file systems that do not support this.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         if self.cached_reads_unsupported.load(Ordering::Relaxed) {
             return self.read_at(bytes, position);
@@ -304,7 +312,8 @@ impl File for SystemFile {
         os::evict(&self.file, 0, 0);
     }
 
-    /// Reads without leaving new pages in the page cache. Uses direct I/O if the read is page-aligned, and otherwise evicts what it has read from the disk.
+    /// Reads without leaving new pages in the page cache. Uses direct I/O if the read is
+    /// page-aligned, and otherwise evicts what it has read from the disk.
     fn read_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         if is_page_aligned(bytes, position)
             && let Ok(direct_file) = os::reopen_direct(&self.file)
@@ -327,12 +336,14 @@ impl File for SystemFile {
         Ok(len)
     }
 
-    /// Writes all `parts` at `position`, and retries after short writes. Falls back to buffered writes if the file system rejects direct I/O.
+    /// Writes all `parts` at `position`, and retries after short writes. Falls back to buffered
+    /// writes if the file system rejects direct I/O.
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let mut written = 0;
         while written < total {
-            // Read this before the call: another thread may turn direct writes off while this one's write is rejected.
+            // Read this before the call: another thread may turn direct writes off while this one's
+            // write is rejected.
             let is_direct = self.uses_direct_io.load(Ordering::Acquire);
             // The first call takes all parts as they are. After a short write, the rest is sliced
             // again.

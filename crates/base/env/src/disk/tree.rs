@@ -59,7 +59,8 @@ impl SyncedTree {
 
     /// Calls `sync` for each file and directory below `root` that has changed since the last call.
     ///
-    /// File times are coarse, so a file that changed at or after `cutoff_seconds` (Unix time) could change again unnoticed. It is not remembered, and the next call syncs it again.
+    /// File times are coarse, so a file that changed at or after `cutoff_seconds` (Unix time) could
+    /// change again unnoticed. It is not remembered, and the next call syncs it again.
     fn sync_changed(
         &mut self,
         root: &Path,
@@ -83,7 +84,8 @@ impl SyncedTree {
 
 /// Visits the files and directories below `dir`, children first. It follows no link.
 ///
-/// Entries that are missing or not accessible are skipped, because other threads may delete some meanwhile, and the root of a volume has some that belong to the system.
+/// Entries that are missing or not accessible are skipped, because other threads may delete some
+/// meanwhile, and the root of a volume has some that belong to the system.
 fn walk_tree(
     dir: &Path,
     visit: &mut dyn FnMut(&Path, FileVersion) -> io::Result<()>,

@@ -19,7 +19,8 @@ pub enum Net {
     System,
     /// Pipes inside this process.
     Simulated(Arc<SimNet>),
-    /// Another network, whose outgoing connections get a [`Layer`](crate::net::stream::Layer) from [`Net::run_handshake`].
+    /// Another network, whose outgoing connections get a [`Layer`](crate::net::stream::Layer) from
+    /// [`Net::run_handshake`].
     Layered(Arc<Net>, Arc<dyn Handshake>),
 }
 
@@ -43,7 +44,8 @@ pub enum Listener {
     Proxied(Box<Listener>, Vec<String>),
     /// The listeners on both loopback addresses, which serve as one with the address of the first.
     ///
-    /// A peer at the second address is reported at the first, so that an ACL or a quota for that address cannot be bypassed.
+    /// A peer at the second address is reported at the first, so that an ACL or a quota for that
+    /// address cannot be bypassed.
     Pair(Box<[Listener; 2]>),
 }
 
@@ -66,8 +68,8 @@ impl Net {
         }
     }
 
-    /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
-    /// `host_and_port`. Other networks return the stream unchanged.
+    /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`]
+    /// opened to an address of `host_and_port`. Other networks return the stream unchanged.
     pub async fn run_handshake(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
         let Net::Layered(_, handshake) = self else {
             return Ok(stream);
@@ -144,7 +146,8 @@ impl Listener {
                     accepted = Box::pin(first.accept()) => return accepted,
                     accepted = Box::pin(second.accept()) => accepted?,
                 };
-                // Report both loopback addresses as the first, so that a client cannot bypass an ACL or a quota by using the second.
+                // Report both loopback addresses as the first, so that a client cannot bypass an
+                // ACL or a quota by using the second.
                 if peer.ip() == second.local_address()?.ip() {
                     peer.set_ip(first.local_address()?.ip());
                 }
@@ -153,8 +156,8 @@ impl Listener {
         }
     }
 
-    /// Limits the unsent bytes that the kernel buffers for each connection accepted from now on, so that its writes show how fast the
-    /// peer reads.
+    /// Limits the unsent bytes that the kernel buffers for each connection accepted from now on, so
+    /// that its writes show how fast the peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
         match self {
             // A failure is ignored. Without the limit, a slow reader only looks slower.

@@ -12,7 +12,8 @@ use super::tcp::{Socket, Tcp};
 use crate::disk::File;
 use crate::os;
 
-/// A protocol between a socket and its user, such as TLS. It may hold written bytes until it is flushed.
+/// A protocol between a socket and its user, such as TLS. It may hold written bytes until it is
+/// flushed.
 pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     /// See [`Stream::poll_readable`].
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
@@ -45,7 +46,8 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Whether a read may return data. Readers check this before they allocate a buffer, so that an idle connection holds none.
+    /// Whether a read may return data. Readers check this before they allocate a buffer, so that an
+    /// idle connection holds none.
     pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(tcp) => tcp.stream().poll_read_ready(context),
@@ -54,7 +56,9 @@ impl Stream {
         }
     }
 
-    /// The size of the records in which a layer such as TLS sends. Written bytes then reach the socket only after a flush, and the peer can read a write of at most this size either completely or not at all. `None` if writes go straight to the socket.
+    /// The size of the records in which a layer such as TLS sends. Written bytes then reach the
+    /// socket only after a flush, and the peer can read a write of at most this size either
+    /// completely or not at all. `None` if writes go straight to the socket.
     #[must_use]
     pub fn record_bytes(&self) -> Option<usize> {
         match self {
@@ -72,7 +76,8 @@ impl Stream {
         }
     }
 
-    /// The shared handle for traffic counts and shutdown, if there is a TCP connection below all layers.
+    /// The shared handle for traffic counts and shutdown, if there is a TCP connection below all
+    /// layers.
     #[must_use]
     pub fn socket(&self) -> Option<Arc<Socket>> {
         match self {
@@ -82,7 +87,8 @@ impl Stream {
         }
     }
 
-    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake. The byte is not consumed. False for other kinds of streams.
+    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.
+    /// The byte is not consumed. False for other kinds of streams.
     pub async fn starts_with_tls(&self) -> bool {
         const HANDSHAKE_RECORD: u8 = 22;
         let Stream::Tcp(tcp) = self else { return false };

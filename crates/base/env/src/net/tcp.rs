@@ -21,7 +21,8 @@ pub struct Tcp {
     pub(super) socket: Arc<Socket>,
 }
 
-/// A shared handle with which other tasks read the traffic of a connection or shut it down. It does not keep the connection open.
+/// A shared handle with which other tasks read the traffic of a connection or shut it down. It does
+/// not keep the connection open.
 #[derive(Debug)]
 pub struct Socket {
     /// Serves only as a second handle of the descriptor. `None` once the [`Tcp`] is dropped.
@@ -53,7 +54,8 @@ impl Socket {
         }
     }
 
-    /// Limits the unsent bytes that the kernel buffers, so that [`Socket::traffic`] shows how fast the peer reads.
+    /// Limits the unsent bytes that the kernel buffers, so that [`Socket::traffic`] shows how fast
+    /// the peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
         if let Some(write_half) = &*self.write_half.lock() {
             crate::os::limit_unsent(write_half.as_ref(), bytes);
@@ -68,13 +70,15 @@ impl Socket {
     }
 }
 
-/// Adds `bytes` to a traffic counter. Only the connection's owner changes it, so no atomic addition is needed.
+/// Adds `bytes` to a traffic counter. Only the connection's owner changes it, so no atomic addition
+/// is needed.
 fn add_traffic(count: &AtomicU64, bytes: usize) {
     count.store(count.load(Relaxed) + bytes as u64, Relaxed);
 }
 
 impl Tcp {
-    /// Wraps a TCP connection, and turns off Nagle's algorithm. The write half goes into the shared `Socket`, with which other tasks can shut the connection down and read its byte counts.
+    /// Wraps a TCP connection, and turns off Nagle's algorithm. The write half goes into the shared
+    /// `Socket`, with which other tasks can shut the connection down and read its byte counts.
     pub(super) fn new(stream: TcpStream) -> io::Result<Tcp> {
         stream.set_nodelay(true)?;
         let (read_half, write_half) = stream.into_split();
@@ -104,8 +108,8 @@ impl Tcp {
         Poll::Ready(Ok(()))
     }
 
-    /// Calls `send` once the socket is writable, and counts the bytes sent. If `send` would block, it has to clear the socket's
-    /// readiness, as `try_io` does.
+    /// Calls `send` once the socket is writable, and counts the bytes sent. If `send` would block,
+    /// it has to clear the socket's readiness, as `try_io` does.
     pub(super) fn poll_send(
         &mut self,
         context: &mut Context<'_>,

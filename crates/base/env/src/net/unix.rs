@@ -18,7 +18,8 @@ pub struct UnixListener {
 }
 
 impl Net {
-    /// Listens on a Unix socket. It replaces a stale socket file that a dead process has left, and no other file.
+    /// Listens on a Unix socket. It replaces a stale socket file that a dead process has left, and
+    /// no other file.
     pub async fn listen_unix(&self, path: &Path) -> io::Result<UnixListener> {
         self.ensure_not_simulated()?;
         let is_socket = path

@@ -56,7 +56,8 @@ pub(crate) fn prefetch(file: &File, position: u64, len: u64) {
     let _ = fadvise(file, position, NonZeroU64::new(len), Advice::WillNeed);
 }
 
-/// Asks the kernel to drop a range of the file from the page cache. A `len` of 0 reaches to the end of the file.
+/// Asks the kernel to drop a range of the file from the page cache. A `len` of 0 reaches to the end
+/// of the file.
 pub(crate) fn evict(file: &File, position: u64, len: u64) {
     let _ = fadvise(file, position, NonZeroU64::new(len), Advice::DontNeed);
 }
@@ -68,7 +69,8 @@ pub(crate) fn allocate(file: &File, position: u64, len: u64) -> io::Result<()> {
     }
 }
 
-/// The file's creation time in nanoseconds since 1970, or `None` if the file system does not store it.
+/// The file's creation time in nanoseconds since 1970, or `None` if the file system does not store
+/// it.
 pub(crate) fn created_ns(file: &File) -> Option<i128> {
     let stat = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
     let created =
@@ -90,7 +92,8 @@ pub(crate) fn disable_direct_io(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fcntl_setfl(file, flags - OFlags::DIRECT)?)
 }
 
-/// Opens the same file again to read it past the page cache. This works even if it has been renamed.
+/// Opens the same file again to read it past the page cache. This works even if it has been
+/// renamed.
 #[expect(
     clippy::disallowed_methods,
     reason = "env may call the operating system"
@@ -130,7 +133,8 @@ pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
 }
 
-/// Fills `bytes` from the kernel's random number generator, and retries after short reads and interruptions.
+/// Fills `bytes` from the kernel's random number generator, and retries after short reads and
+/// interruptions.
 pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty()) {
@@ -153,9 +157,10 @@ pub(crate) fn lower_thread_priority() {
 
 /// Switches off transparent huge pages for the whole process from now on.
 ///
-/// With huge pages, the first byte used of 2 MB makes all of it resident. An idle broker used 9 MB more
-/// memory with them, one with 10,000 partitions 35 MB more, and neither was faster. The allocator does not
-/// request them (feature `no_thp`), but some machines use them for every process.
+/// With huge pages, the first byte used of 2 MB makes all of it resident. An idle broker used 9 MB
+/// more memory with them, one with 10,000 partitions 35 MB more, and neither was faster. The
+/// allocator does not request them (feature `no_thp`), but some machines use them for every
+/// process.
 pub fn refuse_huge_pages() -> io::Result<()> {
     Ok(rustix::thread::disable_transparent_huge_pages(true)?)
 }

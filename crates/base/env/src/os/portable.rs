@@ -1,6 +1,8 @@
-//! The portable form of the calls that only Linux has. It uses what every Unix has, and its hints do nothing.
+//! The portable form of the calls that only Linux has. It uses what every Unix has, and its hints
+//! do nothing.
 //!
-//! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
+//! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of
+//! the drive.
 //!
 //! It is meant for development. A restored directory can keep its creation time, and then passes
 //! for the original.
@@ -75,7 +77,8 @@ pub(crate) fn send_more(stream: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result
     stream.try_write_vectored(parts)
 }
 
-/// Stands in for `sendfile`: copies one chunk of a file through a buffer to the socket. Returns the bytes sent.
+/// Stands in for `sendfile`: copies one chunk of a file through a buffer to the socket. Returns the
+/// bytes sent.
 pub(crate) fn send_file(
     stream: &TcpStream,
     file: BorrowedFd<'_>,

@@ -92,7 +92,9 @@ impl SimDisk {
         }
     }
 
-    /// Returns a handle of this simulated disk for a newly started process. The handle remembers the disk's generation, which each simulated crash increments. So after the next crash, a leftover thread of that process can no longer use the disk.
+    /// Returns a handle of this simulated disk for a newly started process. The handle remembers
+    /// the disk's generation, which each simulated crash increments. So after the next crash, a
+    /// leftover thread of that process can no longer use the disk.
     #[must_use]
     pub fn for_new_process(&self) -> SimDisk {
         let process_generation = Some(self.state.lock().generation);
@@ -110,9 +112,11 @@ impl SimDisk {
 
     /// Fails with `EMFILE` if the limit on open files that a test has set is exceeded.
     fn check_open_file_limit(&self, state: &DiskState) -> io::Result<()> {
-        // Each open file holds a reference to the state, and hardly anything else does. So the reference count estimates the open files.
+        // Each open file holds a reference to the state, and hardly anything else does. So the
+        // reference count estimates the open files.
         match state.faults.open_files_max {
-            // The test sets the limit for long-lived files. As on the real disk, that is three fifths of the kernel's limit, which applies here.
+            // The test sets the limit for long-lived files. As on the real disk, that is three
+            // fifths of the kernel's limit, which applies here.
             Some(long_lived_max) if Arc::strong_count(&self.state) > long_lived_max / 3 * 5 => {
                 Err(io::Error::from_raw_os_error(EMFILE))
             }
@@ -120,7 +124,8 @@ impl SimDisk {
         }
     }
 
-    /// Locks the state of the simulated disk. Fails if the process that uses this handle has died in a simulated crash, which starts a new generation.
+    /// Locks the state of the simulated disk. Fails if the process that uses this handle has died
+    /// in a simulated crash, which starts a new generation.
     fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.state.lock();
         match self.process_generation {
@@ -131,7 +136,9 @@ impl SimDisk {
         }
     }
 
-    /// Simulates a power loss or the death of the process. Whatever `loss` leaves is durable afterwards, except with [`CrashLoss::Nothing`], where unsynced data stays unsynced. Handles and locks become invalid, and injected faults that are still pending are dropped.
+    /// Simulates a power loss or the death of the process. Whatever `loss` leaves is durable
+    /// afterwards, except with [`CrashLoss::Nothing`], where unsynced data stays unsynced. Handles
+    /// and locks become invalid, and injected faults that are still pending are dropped.
     pub fn crash(&self, loss: CrashLoss) {
         let mut state = self.state.lock();
         state.generation += 1;
@@ -197,7 +204,8 @@ impl Drop for SimLock {
 }
 
 impl Disk for SimDisk {
-    /// Opens or creates a file on the simulated disk, as `mode` says. The handle is valid until the next simulated crash.
+    /// Opens or creates a file on the simulated disk, as `mode` says. The handle is valid until the
+    /// next simulated crash.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.lock_if_alive()?;
         self.check_open_file_limit(&state)?;
@@ -227,7 +235,8 @@ impl Disk for SimDisk {
         }))
     }
 
-    /// Creates a directory and its missing parents on the simulated disk. Each creation counts as one change, at which a test can inject a fault.
+    /// Creates a directory and its missing parents on the simulated disk. Each creation counts as
+    /// one change, at which a test can inject a fault.
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
         let mut missing: Vec<PathBuf> = Vec::new();
@@ -247,11 +256,13 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    /// Makes the entries of a directory durable on the simulated disk. A test can delay this sync, fail it, or make it report success without any effect.
+    /// Makes the entries of a directory durable on the simulated disk. A test can delay this sync,
+    /// fail it, or make it report success without any effect.
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let state = self.lock_if_alive()?;
         self.check_open_file_limit(&state)?;
-        // The sync covers only the changes from before it began. The lock is released during a delay, so that the test can make more.
+        // The sync covers only the changes from before it began. The lock is released during a
+        // delay, so that the test can make more.
         let change_count = state.namespace.change_count();
         drop(state);
         self.sync_stall.wait(path);
@@ -272,7 +283,9 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    /// Makes all files and directory entries durable on the simulated disk, as far as they were written before the call. A test can delay this sync, fail it, or make it skip the directories.
+    /// Makes all files and directory entries durable on the simulated disk, as far as they were
+    /// written before the call. A test can delay this sync, fail it, or make it skip the
+    /// directories.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
         let (name_change_count, file_change_counts) = {
             let state = self.lock_if_alive()?;
@@ -366,7 +379,8 @@ impl Disk for SimDisk {
         path.parent().is_none() || state.namespace.get(path).is_some()
     }
 
-    /// Takes an exclusive lock on a simulated file, which is created if missing. Fails with `WouldBlock` if it is locked already. A simulated crash releases the lock.
+    /// Takes an exclusive lock on a simulated file, which is created if missing. Fails with
+    /// `WouldBlock` if it is locked already. A simulated crash releases the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         let mut state = self.lock_if_alive()?;
         if state.file_at(path).is_err() {

@@ -28,7 +28,8 @@ pub struct SimListener {
 }
 
 impl SimNet {
-    /// Listens on an address of the simulated network. Port 0 selects the first free port from 10000 on.
+    /// Listens on an address of the simulated network. Port 0 selects the first free port from
+    /// 10000 on.
     pub fn listen(&self, mut address: SocketAddr) -> io::Result<SimListener> {
         let mut listeners = self.listeners.lock();
         if address.port() == 0 {
@@ -50,7 +51,8 @@ impl SimNet {
         Ok(SimListener { address, incoming })
     }
 
-    /// Connects to a listener of the simulated network through an in-memory pipe. Each connection gets a new client port.
+    /// Connects to a listener of the simulated network through an in-memory pipe. Each connection
+    /// gets a new client port.
     pub fn connect(&self, address: SocketAddr) -> io::Result<DuplexStream> {
         let listeners = self.listeners.lock();
         let Some(listener) = listeners.get(&address) else {

@@ -14,8 +14,8 @@ pub(super) fn json_to_text(json: &RawValue) -> Result<Option<String>, String> {
     }
 }
 
-/// Decodes the field `name` (such as `key`, `key_base64` or `key_hex`) into `bytes`. Ignores null. Fails if another of the three fields
-/// has already set them.
+/// Decodes the field `name` (such as `key`, `key_base64` or `key_hex`) into `bytes`. Ignores null.
+/// Fails if another of the three fields has already set them.
 pub(super) fn decode_bytes_field(
     bytes: &mut Option<Vec<u8>>,
     name: &str,

@@ -1,4 +1,5 @@
-//! The headers of a [`super::RecordInput`]: an object, or a list of objects with `name` and `value`.
+//! The headers of a [`super::RecordInput`]: an object, or a list of objects with `name` and
+//! `value`.
 
 use std::fmt;
 
@@ -9,7 +10,8 @@ use super::bytes::{decode_bytes_field, json_to_text};
 /// Headers in one record. No producer needs so many, and each takes memory on its way.
 pub const HEADERS_MAX: usize = 100_000;
 
-/// Headers in their order. They share their buffers, so they take about as much memory as their JSON.
+/// Headers in their order. They share their buffers, so they take about as much memory as their
+/// JSON.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Headers {
     names: String,
@@ -31,7 +33,8 @@ impl Headers {
         Ok(())
     }
 
-    /// Iterates over the headers' names and values. All names share one buffer and all values another, so they are split off by their stored lengths.
+    /// Iterates over the headers' names and values. All names share one buffer and all values
+    /// another, so they are split off by their stored lengths.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
         let mut names = self.names.as_str();
         let mut values = self.values.as_slice();

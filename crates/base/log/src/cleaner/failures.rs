@@ -8,7 +8,8 @@ use crate::checkpoint::TopicPartition;
 use crate::error::CompactionError;
 use crate::log::Log;
 
-/// The backoff after the first failure. It doubles up to `BACKOFF_MAX`, because an attempt may read the whole log.
+/// The backoff after the first failure. It doubles up to `BACKOFF_MAX`, because an attempt may read
+/// the whole log.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
@@ -43,7 +44,8 @@ impl FailedLog {
 }
 
 impl CompactionFailures {
-    /// Records a failed compaction at the monotonic time `now`, and schedules the retry with exponential backoff. Logs only the first failure of a series.
+    /// Records a failed compaction at the monotonic time `now`, and schedules the retry with
+    /// exponential backoff. Logs only the first failure of a series.
     pub fn record(
         &mut self,
         key: TopicPartition,
@@ -87,7 +89,9 @@ impl CompactionFailures {
         self.0.remove(key);
     }
 
-    /// Whether the log's last compaction has failed and its backoff is not over. Keeps the log from being closed as idle meanwhile, because only open logs are compacted. Forgets the failure of a log that was closed.
+    /// Whether the log's last compaction has failed and its backoff is not over. Keeps the log from
+    /// being closed as idle meanwhile, because only open logs are compacted. Forgets the failure of
+    /// a log that was closed.
     pub fn is_backing_off(&mut self, key: &TopicPartition, now: Duration) -> bool {
         let Some(failed_log) = self.0.get(key) else {
             return false;

@@ -1,7 +1,7 @@
 //! When an internal log is compacted although it has too few new records for that.
 //!
-//! Without these runs, a state topic would keep the values and tombstones of a burst for ever. They come one
-//! `delete.retention.ms` after the last run, and stop when the log no longer changes.
+//! Without these runs, a state topic would keep the values and tombstones of a burst for ever. They
+//! come one `delete.retention.ms` after the last run, and stop when the log no longer changes.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::log::Log;
 /// The first run gives the tombstones their delete horizon, and the second removes them.
 const RUNS_AFTER_A_CHANGE: u8 = 2;
 
-/// These two limit the cost of a short `delete.retention.ms`: the shortest pause between runs, and the average rate at which they read
-/// the log.
+/// These two limit the cost of a short `delete.retention.ms`: the shortest pause between runs, and
+/// the average rate at which they read the log.
 const PAUSE_MS_MIN: u64 = 5_000;
 const BYTES_PER_MS_MAX: u64 = 200;
 
@@ -38,7 +38,10 @@ impl QuietLogSchedule {
         }
     }
 
-    /// Whether a log with too few new records for a regular compaction should be compacted anyway, so that its tombstones expire. Each change of the log allows two such runs, at least `delete.retention.ms` apart. Starts that count again if the log has changed since the last call.
+    /// Whether a log with too few new records for a regular compaction should be compacted anyway,
+    /// so that its tombstones expire. Each change of the log allows two such runs, at least
+    /// `delete.retention.ms` apart. Starts that count again if the log has changed since the last
+    /// call.
     pub(super) fn is_due(&mut self, log: &Log, now: Duration) -> bool {
         if self.log_end != log.log_end() || self.expirable_end != log.expirable_end() {
             self.log_end = log.log_end();
@@ -57,7 +60,8 @@ impl QuietLogSchedule {
         self.last_run_at = now;
     }
 
-    /// Records that a quiet run compacted the whole log at `now`, which uses up one of the remaining runs.
+    /// Records that a quiet run compacted the whole log at `now`, which uses up one of the
+    /// remaining runs.
     pub(super) fn record_quiet_run(&mut self, now: Duration) {
         self.record_run(now);
         self.runs_left = self.runs_left.saturating_sub(1);

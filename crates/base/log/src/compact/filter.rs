@@ -27,7 +27,8 @@ use crate::log::Log;
 use crate::section::UncompressedRecords;
 use crate::transactions::aborted::TxnIndexEntry;
 
-/// For each producer, its epoch and the last offset of the data batch whose header has to stay, if the log knows one.
+/// For each producer, its epoch and the last offset of the data batch whose header has to stay, if
+/// the log knows one.
 pub(crate) type LastBatchByProducer = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
 
 /// What happens to a batch.
@@ -106,7 +107,8 @@ impl RetainedRecords {
         };
     }
 
-    /// Adds a record that compaction retains. Extends the last byte range if the record follows it directly, so that adjacent records are copied at once.
+    /// Adds a record that compaction retains. Extends the last byte range if the record follows it
+    /// directly, so that adjacent records are copied at once.
     fn push(&mut self, record: &CandidateRecord) {
         let byte_range = record.byte_range.clone();
         self.count += 1;
@@ -123,7 +125,9 @@ impl RetainedRecords {
 }
 
 impl<'a> BatchFilter<'a> {
-    /// Creates the filter for one compaction of `log` below the offset `limit`. It takes a snapshot of the log's settings, leader epochs and producers. Tombstones and transaction markers from `tombstones_retained_from` on never expire, because a replica may still need them.
+    /// Creates the filter for one compaction of `log` below the offset `limit`. It takes a snapshot
+    /// of the log's settings, leader epochs and producers. Tombstones and transaction markers from
+    /// `tombstones_retained_from` on never expire, because a replica may still need them.
     pub fn new(
         log: &Log,
         selection: RecordSelection<'a>,
@@ -149,7 +153,9 @@ impl<'a> BatchFilter<'a> {
             lookup_group: Vec::with_capacity(LOOKUP_GROUP_SIZE),
         }
     }
-    /// Decides whether compaction retains, rewrites or discards the next batch. `is_last` means that it is the last batch of the new segment, whose header preserves the segment's end offset. An error says why the batch cannot be read.
+    /// Decides whether compaction retains, rewrites or discards the next batch. `is_last` means
+    /// that it is the last batch of the new segment, whose header preserves the segment's end
+    /// offset. An error says why the batch cannot be read.
     pub fn filter_batch(
         &mut self,
         batch: &Batch<'_>,
@@ -157,7 +163,8 @@ impl<'a> BatchFilter<'a> {
     ) -> Result<BatchAction, String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
-        // True for a batch of an aborted transaction, and for a marker whose transaction has no batches left.
+        // True for a batch of an aborted transaction, and for a marker whose transaction has no
+        // batches left.
         let has_no_live_records = if is_control {
             self.transactions.on_control_batch(batch)
         } else {
@@ -194,7 +201,8 @@ impl<'a> BatchFilter<'a> {
                 (true, _) => BatchAction::Rewrite(encode_empty_batch(header)?),
             });
         }
-        // A marker is rewritten only to give it a delete horizon, once its transaction has no records left.
+        // A marker is rewritten only to give it a delete horizon, once its transaction has no
+        // records left.
         if is_control && !(has_no_live_records && delete_horizon.is_none()) {
             return Ok(BatchAction::Retain);
         }
@@ -236,7 +244,8 @@ impl<'a> BatchFilter<'a> {
             .any(is_change)
     }
 
-    /// Whether this batch carries its producer's last sequence number or epoch, so that compaction must retain its header even without records.
+    /// Whether this batch carries its producer's last sequence number or epoch, so that compaction
+    /// must retain its header even without records.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
         let last_batch = header
             .producer_id
@@ -251,7 +260,10 @@ impl<'a> BatchFilter<'a> {
         }
     }
 
-    /// Collects in `self.retained` the records of the batch that survive compaction: those at the selected offsets, or the last record of each key. `section` has the batch's uncompressed records. Keys are looked up in groups, so that their slots in the key map can be prefetched together.
+    /// Collects in `self.retained` the records of the batch that survive compaction: those at the
+    /// selected offsets, or the last record of each key. `section` has the batch's uncompressed
+    /// records. Keys are looked up in groups, so that their slots in the key map can be prefetched
+    /// together.
     fn select_records(
         &mut self,
         batch: &Batch<'_>,
@@ -330,7 +342,8 @@ impl<'a> BatchFilter<'a> {
         }
     }
 
-    /// Rebuilds the batch with only the records that compaction retains, compressed with the same codec. `section` has the batch's uncompressed records.
+    /// Rebuilds the batch with only the records that compaction retains, compressed with the same
+    /// codec. `section` has the batch's uncompressed records.
     fn rewrite_with_retained_records(
         &self,
         header: &BatchHeader,
@@ -356,7 +369,9 @@ impl<'a> BatchFilter<'a> {
         .map_err(|error| error.to_string())
     }
 
-    /// Rebuilds the batch with the records that compaction retains, and with the delete horizon as its base timestamp (KIP-534). The records are encoded again, because their timestamp deltas count from there.
+    /// Rebuilds the batch with the records that compaction retains, and with the delete horizon as
+    /// its base timestamp (KIP-534). The records are encoded again, because their timestamp deltas
+    /// count from there.
     fn rewrite_with_delete_horizon(
         &self,
         header: &BatchHeader,
@@ -391,7 +406,8 @@ impl<'a> BatchFilter<'a> {
     }
 }
 
-/// Encodes the batch as a bare header without records, which preserves its offsets, sequence numbers and epochs.
+/// Encodes the batch as a bare header without records, which preserves its offsets, sequence
+/// numbers and epochs.
 fn encode_empty_batch(header: &BatchHeader) -> Result<Vec<u8>, String> {
     let attributes = header.attributes.with_delete_horizon(false);
     let base_timestamp = Timestamp::NONE;

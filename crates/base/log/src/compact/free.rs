@@ -1,7 +1,8 @@
 //! Frees the records that nobody needs from the middle of a log. The others stay at their offsets.
 //!
-//! Segments are rewritten as in compaction, but only if at least half of their bytes go. So a log takes at most twice its needed bytes,
-//! and each byte that is written has freed another. All transaction markers stay, because a replica that is away may need them.
+//! Segments are rewritten as in compaction, but only if at least half of their bytes go. So a log
+//! takes at most twice its needed bytes, and each byte that is written has freed another. All
+//! transaction markers stay, because a replica that is away may need them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::rescan::for_each_header;
 use crate::segment::Segment;
 use crate::throttle::IoThrottle;
 
-/// A segment below this share of `segment.bytes` is merged with neighbours that are rewritten anyway.
+/// A segment below this share of `segment.bytes` is merged with neighbours that are rewritten
+/// anyway.
 const SMALL_SEGMENT_DIVISOR: u64 = 16;
 
 /// The size of some segments, and about how much of it is needed.
@@ -45,7 +47,9 @@ impl SegmentUsage {
 }
 
 impl Log {
-    /// Reclaims disk space by removing the records whose offsets are not in `needed_offsets` from the sealed segments below `limit`. Rewrites segments only where more than half of the bytes go. The records of a transaction stay until its marker is below `committed_end`.
+    /// Reclaims disk space by removing the records whose offsets are not in `needed_offsets` from
+    /// the sealed segments below `limit`. Rewrites segments only where more than half of the bytes
+    /// go. The records of a transaction stay until its marker is below `committed_end`.
     pub fn remove_unneeded_records(
         &self,
         needed_offsets: &OffsetSet,
@@ -67,7 +71,8 @@ impl Log {
         result
     }
 
-    /// The parts of `offsets` from which [`Log::remove_unneeded_records`] may have removed records since the log was opened.
+    /// The parts of `offsets` from which [`Log::remove_unneeded_records`] may have removed records
+    /// since the log was opened.
     #[must_use]
     pub fn removed_ranges_in(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
         let removed_offsets = self.compaction.removed_offsets.lock();
@@ -76,7 +81,9 @@ impl Log {
         removed_offsets.overlapping(offsets).map(clip).collect()
     }
 
-    /// Rewrites the sealed segments below `limit` that mostly hold records outside of `needed_offsets`, without those records. Stops before a transaction whose marker is not below `committed_end`. The caller holds the compaction's `run_lock`.
+    /// Rewrites the sealed segments below `limit` that mostly hold records outside of
+    /// `needed_offsets`, without those records. Stops before a transaction whose marker is not
+    /// below `committed_end`. The caller holds the compaction's `run_lock`.
     fn remove_unneeded_locked(
         &self,
         needed_offsets: &OffsetSet,
@@ -100,7 +107,8 @@ impl Log {
         let groups = self
             .group_sparse_segments(segments, needed_offsets)
             .map_err(to_error)?;
-        // A log with quarantined records is left alone, because the marker of an aborted transaction may be among them.
+        // A log with quarantined records is left alone, because the marker of an aborted
+        // transaction may be among them.
         let has_damage = self.quarantine.load().is_some();
         let mut stats = CompactionStats {
             start_offset: log_start,
@@ -154,7 +162,9 @@ impl Log {
         })
     }
 
-    /// Groups consecutive segments that are worth rewriting, because less than half of their bytes belong to `needed_offsets`. Small segments are merged with such neighbours. The needed records of each group fit into one segment.
+    /// Groups consecutive segments that are worth rewriting, because less than half of their bytes
+    /// belong to `needed_offsets`. Small segments are merged with such neighbours. The needed
+    /// records of each group fit into one segment.
     fn group_sparse_segments<'a>(
         &self,
         segments: &'a [Arc<Segment>],
@@ -187,7 +197,9 @@ impl Log {
             .collect())
     }
 
-    /// Estimates from a segment's batch headers how many of its bytes belong to `needed_offsets`. A segment that is damaged, below the log start or needed as a whole counts as fully needed, and is not read.
+    /// Estimates from a segment's batch headers how many of its bytes belong to `needed_offsets`. A
+    /// segment that is damaged, below the log start or needed as a whole counts as fully needed,
+    /// and is not read.
     fn estimate_usage(
         &self,
         segment: &Arc<Segment>,
@@ -226,7 +238,8 @@ impl Log {
     }
 }
 
-/// Estimates how many bytes of a batch belong to `needed_offsets`, assuming that its records are equally large. Transaction markers and empty batches count in full.
+/// Estimates how many bytes of a batch belong to `needed_offsets`, assuming that its records are
+/// equally large. Transaction markers and empty batches count in full.
 fn estimate_needed_bytes(header: &BatchHeader, needed_offsets: &OffsetSet) -> u64 {
     let bytes = header.size_in_bytes() as u64;
     let record_count = u64::from(header.record_count.unsigned_abs());

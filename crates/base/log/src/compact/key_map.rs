@@ -7,7 +7,8 @@
 //! provoke a collision.
 //!
 //! The map uses open addressing with linear probing, because adjacent slots share a cache line. Its
-//! size is fixed when it is created. The caller checks the capacity before it adds keys, and stops when the map is full.
+//! size is fixed when it is created. The caller checks the capacity before it adds keys, and stops
+//! when the map is full.
 
 use records::Offset;
 
@@ -16,8 +17,8 @@ use super::hash::{HashSecret, hash};
 /// Size of a slot, in bytes.
 pub(crate) const SLOT_BYTES: usize = 16;
 
-/// Number of keys that are looked up together (see [`KeyMap::prefetch_slots`]). Their slots fit into the L1
-/// cache.
+/// Number of keys that are looked up together (see [`KeyMap::prefetch_slots`]). Their slots fit
+/// into the L1 cache.
 pub(crate) const LOOKUP_GROUP_SIZE: usize = 256;
 
 /// The first three words are the hash. The fourth is the relative offset plus one, or 0 if the slot
@@ -53,7 +54,8 @@ pub(crate) struct KeyMap {
 }
 
 impl KeyMap {
-    /// Creates a map for the offsets from `start_offset` up to `end_offset` (exclusive). It has no more slots than that many offsets need.
+    /// Creates a map for the offsets from `start_offset` up to `end_offset` (exclusive). It has no
+    /// more slots than that many offsets need.
     pub fn new(
         limits: KeyMapLimits,
         secret: HashSecret,
@@ -89,7 +91,10 @@ impl KeyMap {
         }
     }
 
-    /// Whether `new_keys` more keys fit, the last of them at `last_offset`. An empty map grows if necessary: at least one batch must fit, or compaction would never make progress. No key fits if `last_offset` is too far from the start of the map, because slots store 32-bit relative offsets.
+    /// Whether `new_keys` more keys fit, the last of them at `last_offset`. An empty map grows if
+    /// necessary: at least one batch must fit, or compaction would never make progress. No key fits
+    /// if `last_offset` is too far from the start of the map, because slots store 32-bit relative
+    /// offsets.
     pub fn try_reserve(&mut self, new_keys: usize, last_offset: Offset) -> bool {
         if u32::try_from(last_offset - self.start_offset)
             .map_or(true, |relative| relative == u32::MAX)
@@ -172,7 +177,8 @@ impl KeyMap {
         self.key_count
     }
 
-    /// Finds by linear probing the index of the slot that holds the key, or of the free slot where it belongs. A slot has three words of the hash, and a fourth that is 0 if the slot is free.
+    /// Finds by linear probing the index of the slot that holds the key, or of the free slot where
+    /// it belongs. A slot has three words of the hash, and a fourth that is 0 if the slot is free.
     fn find_slot(
         &self,
         HashedKey {

@@ -19,7 +19,8 @@ impl IoMeter<'_> {
         self.count_io(bytes)
     }
 
-    /// Counts `bytes` of a compaction's I/O, and reports to the throttle, which may sleep, once `STEP_BYTES` have accumulated. Fails if the throttle stops the compaction.
+    /// Counts `bytes` of a compaction's I/O, and reports to the throttle, which may sleep, once
+    /// `STEP_BYTES` have accumulated. Fails if the throttle stops the compaction.
     pub(super) fn count_io(&mut self, bytes: usize) -> Result<(), CompactionError> {
         self.unreported_bytes += bytes as u64;
         if self.unreported_bytes < STEP_BYTES {

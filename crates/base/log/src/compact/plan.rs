@@ -54,7 +54,9 @@ impl CleanableRange {
 }
 
 impl Log {
-    /// Determines which sealed segments can be compacted below `limit`, the high watermark, and how many of their bytes are dirty. The range also ends at the durable end, at the first open transaction, and at the first segment within `min.compaction.lag.ms`.
+    /// Determines which sealed segments can be compacted below `limit`, the high watermark, and how
+    /// many of their bytes are dirty. The range also ends at the durable end, at the first open
+    /// transaction, and at the first segment within `min.compaction.lag.ms`.
     pub fn cleanable_range(&self, limit: Offset) -> Result<CleanableRange, LogError> {
         let config = self.config.load();
         let now_ms = self.env.clock.wall_ms();
@@ -64,7 +66,8 @@ impl Log {
             return Err(LogError::Closed);
         };
 
-        // An earlier compaction skipped a damaged segment. Once that is repaired, the whole log counts as dirty again.
+        // An earlier compaction skipped a damaged segment. Once that is repaired, the whole log
+        // counts as dirty again.
         let is_repaired =
             self.has_skipped_damage() && !sealed.iter().any(|segment| segment.has_damage());
         let cleaned_end = self
@@ -111,7 +114,8 @@ impl Log {
         Ok(cleanable)
     }
 
-    /// Whether the newest record of the segment is younger than `lag_ms`, so that the segment may not be compacted yet. Uses a temporary cache, because no consumer is reading the segment.
+    /// Whether the newest record of the segment is younger than `lag_ms`, so that the segment may
+    /// not be compacted yet. Uses a temporary cache, because no consumer is reading the segment.
     fn is_within_min_lag(
         &self,
         segment: &Segment,
@@ -126,7 +130,9 @@ impl Log {
         Ok(newest.0 > now_ms.saturating_sub(lag))
     }
 
-    /// Whether the first record of the segment is older than `lag_ms`, so that compaction is overdue. Without a first timestamp, uses the segment's newest time. Uses a temporary cache, because no consumer is reading the segment.
+    /// Whether the first record of the segment is older than `lag_ms`, so that compaction is
+    /// overdue. Without a first timestamp, uses the segment's newest time. Uses a temporary cache,
+    /// because no consumer is reading the segment.
     fn exceeds_max_lag(
         &self,
         segment: &Segment,
@@ -143,7 +149,9 @@ impl Log {
     }
 }
 
-/// Groups the consecutive segments with records before the offset `end`, so that compaction can merge each group into one segment. A group respects the limits on segment size, index size and relative offsets. A damaged segment gets its own group.
+/// Groups the consecutive segments with records before the offset `end`, so that compaction can
+/// merge each group into one segment. A group respects the limits on segment size, index size and
+/// relative offsets. A damaged segment gets its own group.
 pub(crate) fn group_segments_by_size<'a>(
     segments: &'a [Arc<Segment>],
     end: Offset,

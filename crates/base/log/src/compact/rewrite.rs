@@ -36,16 +36,18 @@ pub(crate) struct CleanedSegment {
     pub log_path: PathBuf,
     pub segment_end: SegmentEnd,
     pub index: Arc<SegmentIndex>,
-    /// The aborted transactions whose markers are in the new segment. Their records are gone, except
-    /// those that the key map did not reach, and those that readers have just found in the old
-    /// segments.
+    /// The aborted transactions whose markers are in the new segment. Their records are gone,
+    /// except those that the key map did not reach, and those that readers have just found in the
+    /// old segments.
     pub aborted: Arc<Vec<TxnIndexEntry>>,
     /// The current and final names of the index files.
     pub index_renames: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Log {
-    /// Writes the records of `group`, a list of consecutive segments, that pass `filter` to one new segment with its indexes. The files are durable, but keep the suffix `.cleaned` until they replace the old ones. Removes them after an error.
+    /// Writes the records of `group`, a list of consecutive segments, that pass `filter` to one new
+    /// segment with its indexes. The files are durable, but keep the suffix `.cleaned` until they
+    /// replace the old ones. Removes them after an error.
     pub(super) fn rewrite_group(
         &self,
         group: &[Arc<Segment>],
@@ -89,7 +91,9 @@ impl Log {
         result
     }
 
-    /// Passes every batch of the segments in `group` through the compaction filter, and writes the result to a new file at `path`. The last bytes stay buffered until [`finish_cleaned_segment`].
+    /// Passes every batch of the segments in `group` through the compaction filter, and writes the
+    /// result to a new file at `path`. The last bytes stay buffered until
+    /// [`finish_cleaned_segment`].
     fn write_filtered_batches(
         &self,
         path: &Path,
@@ -185,7 +189,8 @@ impl CleanedSegmentWriter {
         })
     }
 
-    /// Appends a batch to the compacted segment and its indexes, and returns its size in bytes. Fails if its offsets do not follow the previous batch, or if the segment would exceed 2 GiB.
+    /// Appends a batch to the compacted segment and its indexes, and returns its size in bytes.
+    /// Fails if its offsets do not follow the previous batch, or if the segment would exceed 2 GiB.
     fn append_batch(&mut self, batch: &[u8]) -> Result<usize, LogError> {
         let segment_end = self.segment.end();
         let damage_error = |what: String| LogError::Damaged {
@@ -220,7 +225,8 @@ impl CleanedSegmentWriter {
         Ok(batch.len())
     }
 
-    /// Writes the buffer and syncs the file. Syncing each small piece keeps the disk from having much to write at once while producers wait for their own syncs.
+    /// Writes the buffer and syncs the file. Syncing each small piece keeps the disk from having
+    /// much to write at once while producers wait for their own syncs.
     fn flush(&mut self) -> Result<(), LogError> {
         let to_error = |error| LogError::io(&self.path, "write", error);
         if !self.buffer.is_empty() {
@@ -237,7 +243,8 @@ impl CleanedSegmentWriter {
     }
 }
 
-/// Completes a compacted segment: flushes it, and writes and syncs its offset, time and transaction indexes, all with the suffix `.cleaned`. `end_offset` is that of the segments that it replaces.
+/// Completes a compacted segment: flushes it, and writes and syncs its offset, time and transaction
+/// indexes, all with the suffix `.cleaned`. `end_offset` is that of the segments that it replaces.
 fn finish_cleaned_segment(
     disk: &dyn Disk,
     dir: &Path,
@@ -303,7 +310,8 @@ fn cleaned_path(dir: &Path, base_offset: Offset, extension: &str) -> PathBuf {
     ))
 }
 
-/// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between `previous_end`, the end of the previous batch, and the end of the segment.
+/// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between
+/// `previous_end`, the end of the previous batch, and the end of the segment.
 pub(super) fn check_base_offset(
     segment: &Segment,
     header: &BatchHeader,

@@ -25,7 +25,8 @@ pub(crate) struct CompactionState {
 }
 
 impl Default for CompactionState {
-    /// The state of a log that was just opened: its cleaned end is unknown (-1), and no replica keeps tombstones from expiring.
+    /// The state of a log that was just opened: its cleaned end is unknown (-1), and no replica
+    /// keeps tombstones from expiring.
     fn default() -> CompactionState {
         CompactionState {
             cleaned_end: AtomicI64::new(-1),
@@ -42,8 +43,8 @@ impl Default for CompactionState {
 impl CompactionState {
     /// Lowers what is known about compacted offsets after the log was truncated to `end`.
     pub fn truncate_to(&self, end: Offset) {
-        // An unknown end (-1) becomes 0. Otherwise the cleaner's checkpoint would be applied later, and would mark the records that
-        // replace the truncated ones as compacted.
+        // An unknown end (-1) becomes 0. Otherwise the cleaner's checkpoint would be applied later,
+        // and would mark the records that replace the truncated ones as compacted.
         let clamp_to_end = |cleaned_end: i64| Some(cleaned_end.clamp(0, end.0.max(0)));
         let _ = self
             .cleaned_end

@@ -37,7 +37,9 @@ use crate::segment::{BatchSummary, Segment};
 use crate::walk::{HeaderWalk, to_usize};
 
 impl Log {
-    /// Replaces `old_segments` with the compacted segment `cleaned`, so that a crash leaves one or the other. Fails, and removes the new files, if the log was closed or no longer contains the old segments.
+    /// Replaces `old_segments` with the compacted segment `cleaned`, so that a crash leaves one or
+    /// the other. Fails, and removes the new files, if the log was closed or no longer contains the
+    /// old segments.
     pub(super) fn replace_segments(
         &self,
         old_segments: &[Arc<Segment>],
@@ -83,7 +85,9 @@ impl Log {
         ))?)
     }
 
-    /// Prepares the swap of a compacted segment: syncs the log, persists its recovery point, and voids the write-ahead journal's entries for the old segments. Those entries name file positions, so replaying them after a crash would corrupt the new file.
+    /// Prepares the swap of a compacted segment: syncs the log, persists its recovery point, and
+    /// voids the write-ahead journal's entries for the old segments. Those entries name file
+    /// positions, so replaying them after a crash would corrupt the new file.
     fn prepare_swap(&self, cleaned: &CleanedSegment) -> Result<(), LogError> {
         self.sync_locked()?;
         assert!(
@@ -107,7 +111,10 @@ impl Log {
         }
     }
 
-    /// Puts a compacted segment in the place of `old_segments`, which begin at `first_index` in the log's list. Renames `.log.cleaned` to `.log.swap`, the old files to `.deleted`, and the new ones to their final names, and syncs the directory after each step. From the first rename on, recovery finishes the swap. The old files are removed after `file.delete.delay.ms`.
+    /// Puts a compacted segment in the place of `old_segments`, which begin at `first_index` in the
+    /// log's list. Renames `.log.cleaned` to `.log.swap`, the old files to `.deleted`, and the new
+    /// ones to their final names, and syncs the directory after each step. From the first rename
+    /// on, recovery finishes the swap. The old files are removed after `file.delete.delay.ms`.
     fn swap_segments(
         &self,
         first_index: usize,
@@ -136,7 +143,8 @@ impl Log {
         ));
         new_segment.txn_index.set_in_file(&cleaned.aborted);
         {
-            // Appends may have added segments at the end. The caller's `sync_lock` prevents all other changes.
+            // Appends may have added segments at the end. The caller's `sync_lock` prevents all
+            // other changes.
             let _writer = self.writer.lock();
             let mut segments = self.segments.load().as_ref().clone();
             segments.splice(
@@ -208,7 +216,9 @@ pub(crate) struct SwapFile {
 }
 
 impl SwapFile {
-    /// Opens a `.log.swap` file that an interrupted compaction left behind, and reads its batch headers to learn its offsets and rebuild its indexes. Returns `None` if `name` is not that of such a file.
+    /// Opens a `.log.swap` file that an interrupted compaction left behind, and reads its batch
+    /// headers to learn its offsets and rebuild its indexes. Returns `None` if `name` is not that
+    /// of such a file.
     pub fn read(
         disk: &dyn Disk,
         dir: &Path,
@@ -241,7 +251,9 @@ impl SwapFile {
         }))
     }
 
-    /// Whether the file with this base offset and extension belongs to a segment that the swap file replaces. The producer snapshot at the swap file's own base offset stays, because it still applies.
+    /// Whether the file with this base offset and extension belongs to a segment that the swap file
+    /// replaces. The producer snapshot at the swap file's own base offset stays, because it still
+    /// applies.
     pub fn replaces(&self, base_offset: Offset, extension: &str) -> bool {
         let is_inside =
             base_offset >= self.base_offset && base_offset < self.segment.end().next_offset;
@@ -253,7 +265,9 @@ impl SwapFile {
             }
     }
 
-    /// Finishes an interrupted compaction: writes the indexes and gives the `.log.swap` file its final name. The files of the old segments must be gone. The first consumer who needs the list of aborted transactions rebuilds it.
+    /// Finishes an interrupted compaction: writes the indexes and gives the `.log.swap` file its
+    /// final name. The files of the old segments must be gone. The first consumer who needs the
+    /// list of aborted transactions rebuilds it.
     pub fn finish(&self, disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
         let (offsets, times) = self.segment.index_snapshot().encode();
         for (extension, content) in [(names::INDEX, offsets), (names::TIME_INDEX, times)] {

@@ -735,8 +735,8 @@ impl IoThrottle for Appending<'_> {
     }
 }
 
-/// An empty active segment ends where the last sealed one does. It must not be taken for a sealed one, as what comes into
-/// it during the run would go with its old file.
+/// An empty active segment ends where the last sealed one does. It must not be taken for a sealed
+/// one, as what comes into it during the run would go with its old file.
 #[test]
 fn what_is_appended_during_a_run_stays() {
     let config = LogConfig {

@@ -1,9 +1,10 @@
 //! Tracks transactions during compaction: which records were aborted, and which markers are still
 //! needed.
 //!
-//! [`TransactionScan::scan`] walks over the batch headers and reads the markers in the log to find the
-//! aborted transactions. [`TransactionTracker`] then follows the batches in offset order. A marker may be
-//! removed once no batch of its transaction is left before it, and only after its delete horizon.
+//! [`TransactionScan::scan`] walks over the batch headers and reads the markers in the log to find
+//! the aborted transactions. [`TransactionTracker`] then follows the batches in offset order. A
+//! marker may be removed once no batch of its transaction is left before it, and only after its
+//! delete horizon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,9 +30,11 @@ pub(crate) struct TransactionScan {
 }
 
 impl TransactionScan {
-    /// Finds the aborted transactions that have batches in `segments`, the part to be compacted. Their markers may be in `later_segments`, and count only below the offset `limit`.
+    /// Finds the aborted transactions that have batches in `segments`, the part to be compacted.
+    /// Their markers may be in `later_segments`, and count only below the offset `limit`.
     ///
-    /// No transaction has a batch below `transaction_free_end`, so the scan starts there. It raises that offset as far as it can.
+    /// No transaction has a batch below `transaction_free_end`, so the scan starts there. It raises
+    /// that offset as far as it can.
     pub fn scan(
         log: &Log,
         segments: &[Arc<Segment>],
@@ -106,7 +109,9 @@ impl TransactionScanner {
         self.cache.clone()
     }
 
-    /// Processes the header of the batch at `position`, to find aborted transactions. A transactional data batch may open a transaction. A marker closes its producer's transaction, and is read from the segment to tell an abort from a commit.
+    /// Processes the header of the batch at `position`, to find aborted transactions. A
+    /// transactional data batch may open a transaction. A marker closes its producer's transaction,
+    /// and is read from the segment to tell an abort from a commit.
     fn observe_batch(
         &mut self,
         disk: &dyn Disk,
@@ -138,7 +143,8 @@ impl TransactionScanner {
             return Ok(());
         };
         if header.base_offset >= self.limit {
-            // A marker above the high watermark may still be truncated, and the transaction may then end the other way.
+            // A marker above the high watermark may still be truncated, and the transaction may
+            // then end the other way.
             self.decided_end = self.decided_end.min(first_offset);
             self.open_transactions.remove(&producer_id);
             return Ok(());
@@ -193,7 +199,8 @@ fn control_kind(batch: &Batch<'_>) -> Option<ControlKind> {
 pub(crate) struct TransactionTracker {
     /// Aborted transactions that begin after this point.
     upcoming_aborted: VecDeque<AbortedTransaction>,
-    /// The aborted transactions that are open at this point, by producer. The value says whether one of their batches was seen.
+    /// The aborted transactions that are open at this point, by producer. The value says whether
+    /// one of their batches was seen.
     open_aborted: BTreeMap<ProducerId, bool>,
     /// The producers whose open transaction is not aborted and has had a batch.
     open_committed: BTreeSet<ProducerId>,
@@ -212,7 +219,8 @@ impl TransactionTracker {
         }
     }
 
-    /// Tracks a data batch during compaction, so that its transaction's marker is known to be still needed. Returns whether the batch belongs to an aborted transaction.
+    /// Tracks a data batch during compaction, so that its transaction's marker is known to be still
+    /// needed. Returns whether the batch belongs to an aborted transaction.
     pub fn on_data_batch(&mut self, header: &BatchHeader) -> bool {
         self.open_aborted_up_to(header.last_offset());
         let Some(producer_id) = header.producer_id else {
@@ -230,7 +238,8 @@ impl TransactionTracker {
         false
     }
 
-    /// Tracks a control batch during compaction. Returns whether no data batch is left of the transaction that it ends, so that the marker may expire.
+    /// Tracks a control batch during compaction. Returns whether no data batch is left of the
+    /// transaction that it ends, so that the marker may expire.
     pub fn on_control_batch(&mut self, batch: &Batch<'_>) -> bool {
         self.open_aborted_up_to(batch.header.last_offset());
         let Some(producer_id) = batch.header.producer_id else {

@@ -329,7 +329,8 @@ fn a_torn_base_offset_cannot_hide_in_a_gap() {
     }
 }
 
-/// A copy learns the epochs from the batches. If it leads, it compares the logs of other replicas with them.
+/// A copy learns the epochs from the batches. If it leads, it compares the logs of other replicas
+/// with them.
 #[test]
 fn a_copy_of_a_compacted_log_knows_where_each_epoch_ends() {
     let leader = Bench::new(config());

@@ -1,6 +1,9 @@
 //! The ballast: a file in the log directory that is removed when the disk is full.
 //!
-//! Another program may use up the disk, including the reserve. A start must then still write into the segments what only the journal has, and a deletion must be recorded before it frees anything. So an unused file occupies a few megabytes. It is removed when almost nothing else is left, and created again once there is space.
+//! Another program may use up the disk, including the reserve. A start must then still write into
+//! the segments what only the journal has, and a deletion must be recorded before it frees
+//! anything. So an unused file occupies a few megabytes. It is removed when almost nothing else is
+//! left, and created again once there is space.
 //!
 //! The file has blocks but no content. Log directories of older versions do not have it, so it is
 //! created there.
@@ -41,7 +44,9 @@ impl Ballast {
         Ballast { path, exists }
     }
 
-    /// Decides what to do with the ballast, a placeholder file that keeps a few megabytes for a full disk. It is released when almost nothing else is left, and created when twice its size is free above the `reserve`.
+    /// Decides what to do with the ballast, a placeholder file that keeps a few megabytes for a
+    /// full disk. It is released when almost nothing else is left, and created when twice its size
+    /// is free above the `reserve`.
     pub fn next_action(&self, space: DiskSpace, reserve: u64) -> Option<BallastAction> {
         let size = size_for_disk(space.total);
         match self.exists.load(Ordering::Acquire) {
@@ -53,7 +58,8 @@ impl Ballast {
         }
     }
 
-    /// Removes the placeholder file, which frees its few megabytes on a full disk. If that fails, the next call tries again.
+    /// Removes the placeholder file, which frees its few megabytes on a full disk. If that fails,
+    /// the next call tries again.
     pub fn release(&self, disk: &dyn Disk) {
         match disk.remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -69,7 +75,8 @@ impl Ballast {
         }
     }
 
-    /// Creates the placeholder file that keeps `size` bytes for when the disk is full. Everything works without it, so after an error the next call tries again.
+    /// Creates the placeholder file that keeps `size` bytes for when the disk is full. Everything
+    /// works without it, so after an error the next call tries again.
     pub fn create(&self, disk: &dyn Disk, size: u64) {
         let file = disk.open(&self.path, OpenMode::Create);
         let result = file.and_then(|file| file.allocate(0, size));

@@ -17,7 +17,8 @@ const _: () = assert!(
 /// An entry's body, with space for what comes before it.
 #[derive(Debug, Default)]
 pub(super) struct EntryBuffer {
-    /// Unused bytes up to the first page boundary, space for the prefix (header and definitions), the body, and padding.
+    /// Unused bytes up to the first page boundary, space for the prefix (header and definitions),
+    /// the body, and padding.
     bytes: Vec<u8>,
     /// Position of the body in `bytes`.
     body_start: usize,
@@ -26,7 +27,9 @@ pub(super) struct EntryBuffer {
 }
 
 impl EntryBuffer {
-    /// Returns the vector to which the records of a journal entry are appended. On first use, leaves space for the entry's header at a page boundary. Removes the padding of an earlier write attempt.
+    /// Returns the vector to which the records of a journal entry are appended. On first use,
+    /// leaves space for the entry's header at a page boundary. Removes the padding of an earlier
+    /// write attempt.
     pub fn body_mut(&mut self) -> &mut Vec<u8> {
         if self.bytes.is_empty() {
             self.bytes.reserve(PAGE_BYTES);
@@ -64,7 +67,8 @@ impl EntryBuffer {
         self.padding_len = 0;
     }
 
-    /// Returns the `prefix` parts followed by the body, aligned and padded to whole pages, as direct I/O requires. It can be called again with another prefix.
+    /// Returns the `prefix` parts followed by the body, aligned and padded to whole pages, as
+    /// direct I/O requires. It can be called again with another prefix.
     pub fn align_to_pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
         let prefix = prefix.concat();
         let len = prefix.len() + self.len();
@@ -91,7 +95,8 @@ impl EntryBuffer {
         self.bytes.as_ptr().align_offset(PAGE_BYTES)
     }
 
-    /// Moves the entry's body within the buffer so that it begins at `body_start`, to fit a prefix of another length or a new page alignment.
+    /// Moves the entry's body within the buffer so that it begins at `body_start`, to fit a prefix
+    /// of another length or a new page alignment.
     fn move_body_to(&mut self, body_start: usize) {
         if body_start == self.body_start {
             return;

@@ -1,6 +1,8 @@
 //! Reads the journal back, in the order in which its entries were written.
 //!
-//! Each entry says how many before it were still in flight. The chain ends at the first entry that is not intact, unless a later entry or [`super::durable_ends`] proves that it was durable. Then it is damaged, and the chain continues after it.
+//! Each entry says how many before it were still in flight. The chain ends at the first entry that
+//! is not intact, unless a later entry or [`super::durable_ends`] proves that it was durable. Then
+//! it is damaged, and the chain continues after it.
 
 mod torn_end;
 
@@ -51,9 +53,11 @@ pub(super) struct IntactEntry {
 pub(super) struct EntryChain {
     files: Vec<JournalFile>,
     pub entries: Vec<IntactEntry>,
-    /// For each partition, its forget records: where each is, and the base offset below which it applies.
+    /// For each partition, its forget records: where each is, and the base offset below which it
+    /// applies.
     pub forget_records: BTreeMap<TopicIdPartition, Vec<(RecordLocation, Offset)>>,
-    /// The partition and topic name for each pair of process nonce and log id, from the last entry that defines it. Needed if the entry that should define the id for a file is damaged.
+    /// The partition and topic name for each pair of process nonce and log id, from the last entry
+    /// that defines it. Needed if the entry that should define the id for a file is damaged.
     pub definitions: BTreeMap<(u64, u32), (TopicIdPartition, String)>,
     /// The topic ids of partition directories, as far as they were looked up during the walk.
     pub dir_topic_ids: DirTopicIds,
@@ -61,13 +65,14 @@ pub(super) struct EntryChain {
     first_needed: u64,
     /// The entries before this one are known to have been durable.
     durable_end_sequence: u64,
-    /// The position in the last file after its last entry that counts, and the next sequence number there.
+    /// The position in the last file after its last entry that counts, and the next sequence number
+    /// there.
     tail: Option<(u64, u64)>,
     pub damage: Vec<JournalDamage>,
     /// Number of the next entry to be written.
     pub next_sequence: u64,
-    /// The position in the last file at which the chain ends, if intact entries follow a torn one there. These orphans are not
-    /// replayed.
+    /// The position in the last file at which the chain ends, if intact entries follow a torn one
+    /// there. These orphans are not replayed.
     orphans_from: Option<u64>,
 }
 
@@ -88,7 +93,8 @@ const PREFETCH_STEP_BYTES: u64 = 128 << 10;
 const PREFETCH_AHEAD_BYTES: u64 = 8 << 20;
 
 impl JournalFile {
-    /// Opens a file of the write-ahead journal for reading. The caller fills in the header of its first entry.
+    /// Opens a file of the write-ahead journal for reading. The caller fills in the header of its
+    /// first entry.
     fn open(disk: &dyn Disk, path: PathBuf, directory_id: Uuid) -> Result<JournalFile, LogError> {
         let to_error = |error| LogError::io(&path, "open", error);
         let file = disk.open(&path, OpenMode::Read).map_err(to_error)?;
@@ -123,7 +129,9 @@ impl JournalFile {
         }
     }
 
-    /// Reads the header of the journal entry at `position`, without verifying its checksum. Returns `None` unless the entry belongs to this log directory, fits into the file and passes `accept`.
+    /// Reads the header of the journal entry at `position`, without verifying its checksum. Returns
+    /// `None` unless the entry belongs to this log directory, fits into the file and passes
+    /// `accept`.
     fn read_header(
         &self,
         position: u64,
@@ -145,7 +153,8 @@ impl JournalFile {
         Ok((fits && accept(&header)).then_some(header))
     }
 
-    /// Reads the journal entry at `position`, and returns its header and all its bytes. `None` unless it has a valid checksum and passes `accept`.
+    /// Reads the journal entry at `position`, and returns its header and all its bytes. `None`
+    /// unless it has a valid checksum and passes `accept`.
     fn read_entry(
         &self,
         position: u64,
@@ -157,7 +166,8 @@ impl JournalFile {
         Ok(header.map(|header| (header, bytes)))
     }
 
-    /// Reads the journal entry at `position` into the reusable buffer `bytes`, and returns its header. `None` unless it has a valid checksum and passes `accept`.
+    /// Reads the journal entry at `position` into the reusable buffer `bytes`, and returns its
+    /// header. `None` unless it has a valid checksum and passes `accept`.
     fn read_entry_into(
         &self,
         bytes: &mut Vec<u8>,
@@ -172,7 +182,8 @@ impl JournalFile {
         Ok((self.try_read_exact(bytes, position)? && header.is_intact(bytes)).then_some(header))
     }
 
-    /// Fills `bytes` from `position`. Returns false if a commit has truncated the file since it was opened.
+    /// Fills `bytes` from `position`. Returns false if a commit has truncated the file since it was
+    /// opened.
     fn try_read_exact(&self, bytes: &mut [u8], position: u64) -> Result<bool, LogError> {
         match self.file.read_exact_at(bytes, position) {
             Ok(()) => Ok(true),
@@ -192,7 +203,9 @@ impl JournalFile {
 }
 
 impl EntryChain {
-    /// Finds the intact entries of the write-ahead journal in the order of their sequence numbers, from `durable_entries.start` on. The entries in that range are known to have been durable, so missing ones are recorded as damage. Later ones may be torn.
+    /// Finds the intact entries of the write-ahead journal in the order of their sequence numbers,
+    /// from `durable_entries.start` on. The entries in that range are known to have been durable,
+    /// so missing ones are recorded as damage. Later ones may be torn.
     pub fn read(
         disk: &dyn Disk,
         journal_dir: &Path,
@@ -259,7 +272,8 @@ impl EntryChain {
         Ok(chain)
     }
 
-    /// Whether it is certain that no journal entry from `sequence` on has truncated or deleted the partition. About entries that are not needed any more, only the catalogue knows.
+    /// Whether it is certain that no journal entry from `sequence` on has truncated or deleted the
+    /// partition. About entries that are not needed any more, only the catalogue knows.
     pub fn is_unchanged_since(&self, key: TopicIdPartition, sequence: u64) -> bool {
         let mut forget_records = self.forget_records.get(&key).into_iter().flatten();
         sequence >= self.first_needed
@@ -268,7 +282,10 @@ impl EntryChain {
             })
     }
 
-    /// Scans all journal entries, which mostly means waiting for the disk. Meanwhile, another thread reads the topic id in each partition directory that the entries mention, which replay needs before it writes there. That thread stops when the scan ends, and replay looks up the remaining ids.
+    /// Scans all journal entries, which mostly means waiting for the disk. Meanwhile, another
+    /// thread reads the topic id in each partition directory that the entries mention, which replay
+    /// needs before it writes there. That thread stops when the scan ends, and replay looks up the
+    /// remaining ids.
     fn scan_and_read_topic_ids(
         &mut self,
         disk: &dyn Disk,
@@ -286,7 +303,8 @@ impl EntryChain {
                 .name("replay".into())
                 .spawn_scoped(scope, read_topic_ids);
 
-            // If the thread could not be started, this goes nowhere, and all ids are looked up later.
+            // If the thread could not be started, this goes nowhere, and all ids are looked up
+            // later.
             let scan_result = self.scan_entries(directory_id, |key, topic| {
                 let _ = sender.send((key, topic.to_owned()));
             });
@@ -301,7 +319,10 @@ impl EntryChain {
         })
     }
 
-    /// Scans the journal's files in order, and collects the intact entries, their forget records and partition definitions, and the damage between them. A broken entry at the very end counts as torn unless something proves that it was durable. Calls `on_define` for each newly defined partition.
+    /// Scans the journal's files in order, and collects the intact entries, their forget records
+    /// and partition definitions, and the damage between them. A broken entry at the very end
+    /// counts as torn unless something proves that it was durable. Calls `on_define` for each newly
+    /// defined partition.
     fn scan_entries(
         &mut self,
         directory_id: Uuid,
@@ -348,7 +369,8 @@ impl EntryChain {
                 .get(file_index + 1)
                 .map(|file| file.first_header.sequence);
             let first_sequence = file.first_header.sequence;
-            // The file with the first entry that is needed is missing, and with it everything before this file.
+            // The file with the first entry that is needed is missing, and with it everything
+            // before this file.
             let first_lost =
                 (first_sequence > self.first_needed).then_some(self.first_needed.max(1));
 
@@ -454,7 +476,9 @@ impl EntryChain {
         last_sequences
     }
 
-    /// Truncates each file of the write-ahead journal after its last needed entry, for a start on a full disk. That frees outdated entries and preallocated zeros. Nothing is lost, but commits are slower until the files have grown again.
+    /// Truncates each file of the write-ahead journal after its last needed entry, for a start on a
+    /// full disk. That frees outdated entries and preallocated zeros. Nothing is lost, but commits
+    /// are slower until the files have grown again.
     pub fn shrink_files(&self, disk: &dyn Disk, journal_dir: &Path) -> Result<(), LogError> {
         if !self.damage.is_empty() {
             // Somebody may want to examine the damage.
@@ -479,7 +503,9 @@ impl EntryChain {
         Ok(())
     }
 
-    /// Syncs the last journal file, because the process that wrote it may have ended before it did. First cuts off the intact entries after a torn one, because their sequence numbers will be used again.
+    /// Syncs the last journal file, because the process that wrote it may have ended before it did.
+    /// First cuts off the intact entries after a torn one, because their sequence numbers will be
+    /// used again.
     pub fn sync_last_file(&self, disk: &dyn Disk) -> Result<(), LogError> {
         let Some(JournalFile { path, .. }) = self.files.last() else {
             return Ok(());
@@ -493,7 +519,8 @@ impl EntryChain {
         file.sync_data().map_err(to_error)
     }
 
-    /// Reads a journal entry, with its header, into `bytes`, which must have its length. Its checksum was verified when it was found.
+    /// Reads a journal entry, with its header, into `bytes`, which must have its length. Its
+    /// checksum was verified when it was found.
     pub fn read_entry(&self, entry: &IntactEntry, bytes: &mut [u8]) -> Result<(), LogError> {
         let Some(JournalFile { path, file, .. }) = self.files.get(entry.file_index) else {
             return Err(LogError::Closed);
@@ -503,7 +530,9 @@ impl EntryChain {
     }
 }
 
-/// Returns the header of the first entry in a journal file, or `None` if it has no intact entry. If the beginning of the file is damaged, returns a made-up header that stands for the entry before the first intact one.
+/// Returns the header of the first entry in a journal file, or `None` if it has no intact entry. If
+/// the beginning of the file is damaged, returns a made-up header that stands for the entry before
+/// the first intact one.
 fn find_first_header(
     file: &JournalFile,
     directory_id: Uuid,
@@ -522,7 +551,8 @@ fn find_first_header(
     Ok(None)
 }
 
-/// Lists the entries and the damage in a journal file as text for the dump tool, each with its position. Ends at the first broken entry, unless a later one proves that it was durable.
+/// Lists the entries and the damage in a journal file as text for the dump tool, each with its
+/// position. Ends at the first broken entry, unless a later one proves that it was durable.
 pub(crate) fn describe(
     path: &Path,
     file: Arc<dyn File>,
@@ -599,7 +629,9 @@ pub(crate) enum JournalItem {
     Damage(String),
 }
 
-/// Rejects a journal file of another log directory, which must not be taken for an empty one. Only the first entry is checked, because further on, the records of clients could imitate an entry. A file without an intact first entry passes.
+/// Rejects a journal file of another log directory, which must not be taken for an empty one. Only
+/// the first entry is checked, because further on, the records of clients could imitate an entry. A
+/// file without an intact first entry passes.
 fn check_directory_id(file: &JournalFile, directory_id: Uuid) -> Result<(), LogError> {
     let mut header_bytes = [0; HEADER_LEN];
     if file.file.read_exact_at(&mut header_bytes, 0).is_err() {
@@ -635,7 +667,10 @@ struct NextIntactEntry {
     proves_durable: bool,
 }
 
-/// Searches after the broken journal entry at `position`, whose sequence number is `broken_sequence`, for the next intact entry that the same process wrote. Also finds out whether any later entry proves that the broken one was durable, which makes it damage and not a torn write.
+/// Searches after the broken journal entry at `position`, whose sequence number is
+/// `broken_sequence`, for the next intact entry that the same process wrote. Also finds out whether
+/// any later entry proves that the broken one was durable, which makes it damage and not a torn
+/// write.
 fn find_next_intact(
     file: &JournalFile,
     position: u64,

@@ -1,12 +1,15 @@
 //! A commit: everything that was added since the last one is written as one entry and synced.
 //!
-//! A commit has three steps. It gets its position in the ring under the lock `writer`, is written and synced without a lock, and ends under the lock. So several can be in flight, and the disk may finish them in any order.
+//! A commit has three steps. It gets its position in the ring under the lock `writer`, is written
+//! and synced without a lock, and ends under the lock. So several can be in flight, and the disk
+//! may finish them in any order.
 //!
 //! Invariants:
 //! - An entry counts only when all entries before it are durable.
 //! - An entry that begins or grows a file is in flight alone.
 //!
-//! Nothing is lost if the disk is full: the groups are kept, and written again before all later ones.
+//! Nothing is lost if the disk is full: the groups are kept, and written again before all later
+//! ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +28,8 @@ use super::{COMMITS_IN_FLIGHT_MAX, Journal, JournalWriter};
 use crate::error::{self, LogError};
 use crate::timeline::{WorkTiming, run_measured};
 
-/// The buffer of a commit is kept for the next one, unless it is larger than this and the entry filled less than 1/`SPARE_USAGE_DIVISOR` of it.
+/// The buffer of a commit is kept for the next one, unless it is larger than this and the entry
+/// filled less than 1/`SPARE_USAGE_DIVISOR` of it.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 const SPARE_USAGE_DIVISOR: usize = 4;
 
@@ -37,8 +41,8 @@ impl Journal {
         self.commit_through(self.last_nonempty_group())
     }
 
-    /// Writes the groups that a full disk kept from being written. Callers that retry after an error
-    /// must do this before they add anything, or the next entry would grow with each attempt.
+    /// Writes the groups that a full disk kept from being written. Callers that retry after an
+    /// error must do this before they add anything, or the next entry would grow with each attempt.
     pub(crate) fn commit_failed_groups(&self) -> Result<(), LogError> {
         let last_group_id = self
             .writer
@@ -66,7 +70,9 @@ impl Journal {
         if is_empty { pending.id - 1 } else { pending.id }
     }
 
-    /// Blocks until the commit group `group_id`, the records that become one journal entry, is durable together with all earlier groups. Writes and syncs entries itself, without holding the lock, or waits for the threads that do.
+    /// Blocks until the commit group `group_id`, the records that become one journal entry, is
+    /// durable together with all earlier groups. Writes and syncs entries itself, without holding
+    /// the lock, or waits for the threads that do.
     fn commit_through(&self, group_id: u64) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         loop {
@@ -85,7 +91,10 @@ impl Journal {
         }
     }
 
-    /// Begins a commit of the write-ahead journal: takes the next group of records, and assigns it a sequence number and a position in the journal's files. Returns `None` if that group comes after `last_group_id` or has to wait. If no file can be opened or created, the group is kept for a later attempt.
+    /// Begins a commit of the write-ahead journal: takes the next group of records, and assigns it
+    /// a sequence number and a position in the journal's files. Returns `None` if that group comes
+    /// after `last_group_id` or has to wait. If no file can be opened or created, the group is kept
+    /// for a later attempt.
     fn start_commit(
         &self,
         writer: &mut JournalWriter,
@@ -95,7 +104,8 @@ impl Journal {
             return Ok(None);
         };
 
-        // `len_max` counts a definition for each partition. Which of them are needed depends on the file that the entry goes into.
+        // `len_max` counts a definition for each partition. Which of them are needed depends on the
+        // file that the entry goes into.
         let len_max = group.pending.len_max();
         let grows_file = writer.ring.needs_file_change(len_max);
         let location = match writer.ring.locate_next_entry(&*self.env.disk, len_max) {
@@ -133,7 +143,9 @@ impl Journal {
         }))
     }
 
-    /// Takes the oldest group of journal records that is not written yet: one whose write failed earlier, or else the pending one, which a new empty group replaces. Returns `None` if it comes after `last_group_id` or has to wait.
+    /// Takes the oldest group of journal records that is not written yet: one whose write failed
+    /// earlier, or else the pending one, which a new empty group replaces. Returns `None` if it
+    /// comes after `last_group_id` or has to wait.
     fn take_next_group(
         &self,
         writer: &mut JournalWriter,
@@ -168,7 +180,8 @@ impl Journal {
         })
     }
 
-    /// Writes and syncs a commit's journal entry, and measures how long that takes. The caller holds no lock.
+    /// Writes and syncs a commit's journal entry, and measures how long that takes. The caller
+    /// holds no lock.
     fn write_entry(&self, mut commit: JournalCommit) -> WrittenCommit {
         let (result, timing) = run_measured(&self.env, "commit", Some(&self.latency.syncs), || {
             let body = &mut commit.group.pending.body;
@@ -184,7 +197,9 @@ impl Journal {
         }
     }
 
-    /// Ends a commit of the journal, which the disk may finish in any order. Marks as durable every written entry whose predecessors all are, and requeues failed ones once no write is in flight. Returns the result of this commit's write.
+    /// Ends a commit of the journal, which the disk may finish in any order. Marks as durable every
+    /// written entry whose predecessors all are, and requeues failed ones once no write is in
+    /// flight. Returns the result of this commit's write.
     fn complete_commit(
         &self,
         writer: &mut JournalWriter,
@@ -218,7 +233,9 @@ impl Journal {
         result
     }
 
-    /// Publishes that a journal entry is durable, once all entries before it are: raises the committed offset of each partition in it, and updates the statistics that throttle background work. The entry's file has grown by `grown_bytes`.
+    /// Publishes that a journal entry is durable, once all entries before it are: raises the
+    /// committed offset of each partition in it, and updates the statistics that throttle
+    /// background work. The entry's file has grown by `grown_bytes`.
     fn mark_durable(&self, writer: &mut JournalWriter, written: WrittenCommit, grown_bytes: u64) {
         let JournalCommit {
             header,
@@ -230,7 +247,8 @@ impl Journal {
         writer.durable_group_id = group.pending.id;
         self.free_space.count_written(grown_bytes);
 
-        // This comes first, because an acknowledgement may follow as soon as a partition's committed offset rises.
+        // This comes first, because an acknowledgement may follow as soon as a partition's
+        // committed offset rises.
         let end_offsets = group.pending.partitions.iter().zip(&group.end_offsets);
         let end_offsets =
             end_offsets.map(|(partition, end_offset)| (&**partition, Offset(*end_offset)));
@@ -257,7 +275,8 @@ impl Journal {
         writer.recycle_buffer(group.pending.body);
     }
 
-    /// Handles a failed write to the journal. A full disk makes the log directory reject producers. Any error that is not transient fences the directory, which then takes no more writes.
+    /// Handles a failed write to the journal. A full disk makes the log directory reject producers.
+    /// Any error that is not transient fences the directory, which then takes no more writes.
     fn handle_write_error(&self, error: &LogError) {
         if error.is_full() {
             self.free_space.record_disk_full(error);
@@ -280,7 +299,8 @@ impl Journal {
         self.complete_commit(&mut self.writer.lock(), written)
     }
 
-    /// Whether the next commit has to wait until the zeros that are being written ahead of the entries are done.
+    /// Whether the next commit has to wait until the zeros that are being written ahead of the
+    /// entries are done.
     pub(crate) fn waits_for_zero_fill(&self) -> bool {
         let writer = self.writer.lock();
         let is_blocked =
@@ -290,7 +310,8 @@ impl Journal {
 }
 
 impl JournalWriter {
-    /// Whether a commit of this group of journal records may begin now. Several commits may be in flight, but one that begins or grows a file runs alone, and none begins after a failed one.
+    /// Whether a commit of this group of journal records may begin now. Several commits may be in
+    /// flight, but one that begins or grows a file runs alone, and none begins after a failed one.
     fn may_start_commit(&self, pending: &PendingGroup) -> bool {
         if self.drain_waiters > 0 || self.is_growing_file {
             return false;
@@ -307,7 +328,8 @@ impl JournalWriter {
                 .all(|written| written.grown_bytes.is_ok())
     }
 
-    /// Encodes the definition records that the journal entry of `pending` needs. A definition maps a partition's short log id to its topic and index, and is written once in each journal file.
+    /// Encodes the definition records that the journal entry of `pending` needs. A definition maps
+    /// a partition's short log id to its topic and index, and is written once in each journal file.
     fn encode_definitions(&mut self, pending: &PendingGroup, location: &EntryLocation) -> Vec<u8> {
         if self.definitions_file_generation != location.file_generation {
             self.definitions_file_generation = location.file_generation;
@@ -316,7 +338,9 @@ impl JournalWriter {
 
         let mut definitions = Vec::new();
         for partition in &pending.partitions {
-            // A proof entry, which only shows that earlier ones were durable, defines all of its partitions so that it can be read alone. Later entries do not rely on these definitions, so that damage to it costs nothing.
+            // A proof entry, which only shows that earlier ones were durable, defines all of its
+            // partitions so that it can be read alone. Later entries do not rely on these
+            // definitions, so that damage to it costs nothing.
             let needs_definition =
                 pending.is_proof || self.defined_log_ids.insert(partition.log_id);
             if needs_definition {
@@ -326,13 +350,16 @@ impl JournalWriter {
         definitions
     }
 
-    /// If the write of the oldest journal entry in flight has failed, requeues it and all later ones, so that they are written again at the same position and with the same sequence numbers.
+    /// If the write of the oldest journal entry in flight has failed, requeues it and all later
+    /// ones, so that they are written again at the same position and with the same sequence
+    /// numbers.
     fn requeue_failed_commits(&mut self) {
         let Some(Some(failed_commit)) = self.in_flight.front() else {
             return;
         };
         self.next_sequence = failed_commit.commit.header.sequence;
-        // The definitions in these entries may not have been written. Defining a partition twice does no harm.
+        // The definitions in these entries may not have been written. Defining a partition twice
+        // does no harm.
         self.defined_log_ids.clear();
         let later_commits = self.in_flight.len() - 1;
         self.ring

@@ -42,12 +42,14 @@ const JOURNAL_KEY: TopicIdPartition = (Uuid::nil(), -1);
 pub(super) struct DurableEnd {
     pub key: TopicIdPartition,
     pub end_offset: Offset,
-    /// All journal entries before this sequence number were durable. A record in this entry or a later one that forgets the partition voids `end_offset`.
+    /// All journal entries before this sequence number were durable. A record in this entry or a
+    /// later one that forgets the partition voids `end_offset`.
     pub sequence: u64,
 }
 
 impl DurableEnd {
-    /// Encodes a slot of the `durable-ends` file, which says how far one partition is durable. The checksum also covers `directory_id`, so that a file of another log directory says nothing.
+    /// Encodes a slot of the `durable-ends` file, which says how far one partition is durable. The
+    /// checksum also covers `directory_id`, so that a file of another log directory says nothing.
     fn encode(self, directory_id: Uuid) -> Vec<u8> {
         let (topic_id, partition) = self.key;
         let mut bytes = Vec::with_capacity(SLOT_BYTES);
@@ -59,7 +61,8 @@ impl DurableEnd {
         bytes
     }
 
-    /// Decodes a slot of the `durable-ends` file, which says how far one partition is durable. `None` if its checksum is wrong: the slot is torn, unused, or of another log directory.
+    /// Decodes a slot of the `durable-ends` file, which says how far one partition is durable.
+    /// `None` if its checksum is wrong: the slot is torn, unused, or of another log directory.
     fn decode(slot: &[u8], directory_id: Uuid) -> Option<DurableEnd> {
         let (checksummed_bytes, crc) = slot.split_last_chunk()?;
         if crc32c_parts(&[directory_id.as_bytes(), checksummed_bytes]).to_be_bytes() != *crc {
@@ -101,7 +104,9 @@ struct SlotTable {
 }
 
 impl DurableEndsFile {
-    /// Reads the `durable-ends` file of the log directory `dir`, which says how far the journal and each recently written partition are durable. A missing or unreadable file is treated as empty, because it only helps to tell damage from a torn write.
+    /// Reads the `durable-ends` file of the log directory `dir`, which says how far the journal and
+    /// each recently written partition are durable. A missing or unreadable file is treated as
+    /// empty, because it only helps to tell damage from a torn write.
     pub fn read(disk: &Arc<dyn Disk>, dir: &Path, directory_id: Uuid) -> DurableEndsFile {
         let path = dir.join(DURABLE_ENDS);
         let mut bytes = disk.read(&path, FILE_BYTES_MAX).unwrap_or_else(|error| {
@@ -110,7 +115,8 @@ impl DurableEndsFile {
             }
             Vec::new()
         });
-        // Drops an incomplete last slot. The first slot, which is about the journal itself, always exists.
+        // Drops an incomplete last slot. The first slot, which is about the journal itself, always
+        // exists.
         bytes.resize((bytes.len() / SLOT_BYTES).max(1) * SLOT_BYTES, 0);
 
         let mut table = SlotTable::default();
@@ -146,7 +152,9 @@ impl DurableEndsFile {
         self.table.lock().next_sequence = next_sequence;
     }
 
-    /// Records in the `durable-ends` file that the journal is durable up to and including the entry `sequence`, and that each of `partitions` is durable up to its offset. The file is written but not synced.
+    /// Records in the `durable-ends` file that the journal is durable up to and including the entry
+    /// `sequence`, and that each of `partitions` is durable up to its offset. The file is written
+    /// but not synced.
     pub fn record_entry<'a>(
         &self,
         sequence: u64,
@@ -176,7 +184,8 @@ impl DurableEndsFile {
         self.flush(&mut table);
     }
 
-    /// Frees the slots that the catalogue covers, now that it needs no journal entry before `start`.
+    /// Frees the slots that the catalogue covers, now that it needs no journal entry before
+    /// `start`.
     pub fn release_before(&self, start: u64) {
         let mut table = self.table.lock();
         let SlotTable {
@@ -186,7 +195,9 @@ impl DurableEndsFile {
         free_slots.extend(covered.map(|(_, (index, _))| index));
     }
 
-    /// Raises a partition's slot in the in-memory table to say that it was durable up to `end_offset` as of the journal entry `sequence`. Allocates a slot if it has none. Does nothing if an offset as high was already recorded.
+    /// Raises a partition's slot in the in-memory table to say that it was durable up to
+    /// `end_offset` as of the journal entry `sequence`. Allocates a slot if it has none. Does
+    /// nothing if an offset as high was already recorded.
     fn raise_durable_end(
         &self,
         table: &mut SlotTable,
@@ -219,7 +230,8 @@ impl DurableEndsFile {
         table.set_slot(index, &durable_end.encode(self.directory_id));
     }
 
-    /// Writes the changed slots of the `durable-ends` file, without a sync. A failure is only logged, once in a series, because the records themselves are durable anyway.
+    /// Writes the changed slots of the `durable-ends` file, without a sync. A failure is only
+    /// logged, once in a series, because the records themselves are durable anyway.
     fn flush(&self, table: &mut SlotTable) {
         if table.dirty_slots.is_empty() {
             return;
@@ -240,7 +252,8 @@ const MISSING_FILE_RISK: &str =
     "after a crash, damage to the newest records may look like an unfinished write";
 
 impl SlotTable {
-    /// Adds the slot at `index` of the `durable-ends` file to the table. `slot` is `None` if it is invalid. Keeps the newest slot of each partition, and marks the others as free.
+    /// Adds the slot at `index` of the `durable-ends` file to the table. `slot` is `None` if it is
+    /// invalid. Keeps the newest slot of each partition, and marks the others as free.
     fn load_slot(&mut self, index: usize, slot: Option<DurableEnd>) {
         self.next_sequence = self.next_sequence.max(slot.map_or(0, |slot| slot.sequence));
         if index == 0 {
@@ -266,7 +279,8 @@ impl SlotTable {
         }
     }
 
-    /// Stores the encoded `slot` at `index` in the in-memory copy of the file, which grows if necessary, and marks it for the next write.
+    /// Stores the encoded `slot` at `index` in the in-memory copy of the file, which grows if
+    /// necessary, and marks it for the next write.
     fn set_slot(&mut self, index: usize, slot: &[u8]) {
         let end = (index + 1) * SLOT_BYTES;
         self.bytes.resize(self.bytes.len().max(end), 0);
@@ -276,7 +290,8 @@ impl SlotTable {
         self.dirty_slots.push(index);
     }
 
-    /// Writes the changed slots to their positions in the file, which is opened on first use. Slots that are less than a page apart share a write.
+    /// Writes the changed slots to their positions in the file, which is opened on first use. Slots
+    /// that are less than a page apart share a write.
     fn write_dirty_slots(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let mut dirty_slots = std::mem::take(&mut self.dirty_slots);
         dirty_slots.sort_unstable();

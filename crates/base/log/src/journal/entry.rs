@@ -41,11 +41,13 @@ pub(super) const WRITE_RECORD_HEADER_LEN: usize = 1 + 4 + 8 + 4 + 4;
 pub(super) struct EntryHeader {
     /// Number of the entry. The entries of a log directory are numbered without gaps.
     pub sequence: u64,
-    /// A random number of the process that wrote the entry (*life* in the format's description). Clients do not know it, so their records cannot imitate an entry.
+    /// A random number of the process that wrote the entry (*life* in the format's description).
+    /// Clients do not know it, so their records cannot imitate an entry.
     pub process_nonce: u64,
     /// Size of the entry with this header, without the padding of its last page.
     pub len: u32,
-    /// How many of the entries right before this one were not known to be durable when it was written (*behind* in the format's description). All earlier ones were.
+    /// How many of the entries right before this one were not known to be durable when it was
+    /// written (*behind* in the format's description). All earlier ones were.
     pub in_flight_before: u32,
     /// `directory.id` of the log directory that the entry belongs to.
     pub directory_id: Uuid,
@@ -83,7 +85,8 @@ pub(super) enum JournalRecord<'a> {
 }
 
 impl JournalRecord<'_> {
-    /// Appends the encoded record to the body of a journal entry: its kind, and then its fields in big-endian order. `log_id` is the short id that a `Define` record gives to a partition.
+    /// Appends the encoded record to the body of a journal entry: its kind, and then its fields in
+    /// big-endian order. `log_id` is the short id that a `Define` record gives to a partition.
     pub fn encode_into(&self, body: &mut Vec<u8>) {
         match *self {
             JournalRecord::Define {
@@ -133,7 +136,8 @@ impl JournalRecord<'_> {
     }
 }
 
-/// Appends to a journal entry's `body` the beginning of a write record, which says where batches belong: in which partition (`log_id`), segment and position. `len` bytes of batches must follow.
+/// Appends to a journal entry's `body` the beginning of a write record, which says where batches
+/// belong: in which partition (`log_id`), segment and position. `len` bytes of batches must follow.
 pub(super) fn encode_write_header(
     body: &mut Vec<u8>,
     log_id: u32,
@@ -215,7 +219,8 @@ impl fmt::Display for EntryHeader {
 }
 
 impl EntryHeader {
-    /// Encodes the header of a journal entry. Its checksum also covers the entry's body, which consists of the slices in `body`.
+    /// Encodes the header of a journal entry. Its checksum also covers the entry's body, which
+    /// consists of the slices in `body`.
     pub fn encode(&self, body: &[&[u8]]) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];
         let mut position = 0;
@@ -246,7 +251,8 @@ impl EntryHeader {
         bytes
     }
 
-    /// Parses the header of a journal entry at the start of `bytes`, without verifying the checksum. `None` if the magic number or the declared length is invalid.
+    /// Parses the header of a journal entry at the start of `bytes`, without verifying the
+    /// checksum. `None` if the magic number or the declared length is invalid.
     pub fn parse(bytes: &[u8]) -> Option<EntryHeader> {
         let mut cursor = Cursor(bytes);
         if cursor.u32()? != MAGIC {
@@ -270,7 +276,8 @@ impl EntryHeader {
         })
     }
 
-    /// Whether an encoded header has the number `sequence`, whatever has become of its other fields.
+    /// Whether an encoded header has the number `sequence`, whatever has become of its other
+    /// fields.
     pub fn has_sequence(header_bytes: &[u8], sequence: u64) -> bool {
         header_bytes
             .get(CRC_COVERAGE_START..)
@@ -312,7 +319,8 @@ pub(super) fn decode_records(body: &[u8]) -> impl Iterator<Item = Option<Journal
     decode_records_with_ends(body).map(|(record, _)| record)
 }
 
-/// Iterates over the records in the body of a journal entry, each with the position in the body at which it ends. An invalid record yields `None` and ends the iteration.
+/// Iterates over the records in the body of a journal entry, each with the position in the body at
+/// which it ends. An invalid record yields `None` and ends the iteration.
 pub(super) fn decode_records_with_ends(
     body: &[u8],
 ) -> impl Iterator<Item = (Option<JournalRecord<'_>>, usize)> {
@@ -328,7 +336,8 @@ pub(super) fn decode_records_with_ends(
     })
 }
 
-/// Decodes the next record of a journal entry. `None` if it is truncated or malformed. `log_id` is the short id that a `Define` record gives to a partition.
+/// Decodes the next record of a journal entry. `None` if it is truncated or malformed. `log_id` is
+/// the short id that a `Define` record gives to a partition.
 fn decode_record<'a>(cursor: &mut Cursor<'a>) -> Option<JournalRecord<'a>> {
     let [kind] = cursor.array()?;
     Some(match kind {

@@ -10,7 +10,8 @@ use crate::error::{self, LogError};
 use crate::timeline::run_traced;
 
 impl Journal {
-    /// Writes the next step of zeros ahead of the journal's entries, if one is due. A lack of disk space or file descriptors is no error.
+    /// Writes the next step of zeros ahead of the journal's entries, if one is due. A lack of disk
+    /// space or file descriptors is no error.
     pub(crate) fn zero_fill_ahead(&self) -> Result<(), LogError> {
         let Some(range) = self.begin_zero_fill()? else {
             return Ok(());
@@ -19,7 +20,9 @@ impl Journal {
         self.end_zero_fill(outcome).map(drop)
     }
 
-    /// Reserves the next range of a journal file to be filled with zeros, because a commit that has to grow its file takes twice as long. `None` if nothing should be filled now. The caller fills the range and then calls [`Journal::end_zero_fill`].
+    /// Reserves the next range of a journal file to be filled with zeros, because a commit that has
+    /// to grow its file takes twice as long. `None` if nothing should be filled now. The caller
+    /// fills the range and then calls [`Journal::end_zero_fill`].
     pub(crate) fn begin_zero_fill(&self) -> Result<Option<ZeroFillRange>, LogError> {
         let mut writer = self.writer.lock();
         error::ensure_not_fenced(&self.fatal_error)?;
@@ -42,7 +45,9 @@ impl Journal {
         }
     }
 
-    /// Ends the preallocation of a range of a journal file with zeros, and wakes the commits that wait for it. Returns false if disk space or a file descriptor was lacking, which is harmless. Any other error fences the log directory.
+    /// Ends the preallocation of a range of a journal file with zeros, and wakes the commits that
+    /// wait for it. Returns false if disk space or a file descriptor was lacking, which is
+    /// harmless. Any other error fences the log directory.
     pub(crate) fn end_zero_fill(&self, outcome: ZeroFillOutcome) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
         writer.is_zero_filling = false;

@@ -1,4 +1,5 @@
-//! The stages of a commit group: it collects records, gets its position in the ring, and is written.
+//! The stages of a commit group: it collects records, gets its position in the ring, and is
+//! written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,7 +56,8 @@ pub(super) struct WrittenCommit {
 }
 
 impl PendingGroup {
-    /// A group of journal records that has nothing to commit yet. `body` is an empty buffer to reuse.
+    /// A group of journal records that has nothing to commit yet. `body` is an empty buffer to
+    /// reuse.
     pub(super) fn empty(id: u64, body: EntryBuffer) -> PendingGroup {
         let partitions = Vec::new();
         PendingGroup {
@@ -68,7 +70,8 @@ impl PendingGroup {
         }
     }
 
-    /// Adds a partition to this group of journal records, unless it is already in it. The partition remembers its last group, so this needs no search.
+    /// Adds a partition to this group of journal records, unless it is already in it. The partition
+    /// remembers its last group, so this needs no search.
     pub(super) fn add_partition(&mut self, partition: &Arc<JournalPartition>) {
         let previous_group = partition.last_group_id.swap(self.id, Ordering::Relaxed);
         if previous_group != self.id {
@@ -93,7 +96,8 @@ impl PendingGroup {
         u64::try_from(HEADER_LEN + self.definitions_len + self.body.len()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the group stays within `bytes_max` with `len` more bytes of `partition`, and with that partition's definition.
+    /// Whether the group stays within `bytes_max` with `len` more bytes of `partition`, and with
+    /// that partition's definition.
     pub(super) fn fits(&self, bytes_max: usize, len: usize, partition: &JournalPartition) -> bool {
         let definitions_len = self.definitions_len + DEFINITION_LEN + partition.topic.len();
         self.body.len() + len + definitions_len <= bytes_max

@@ -49,7 +49,8 @@ impl JournalHandle {
             .queue_offsets(&self.partition, offsets, OffsetsReason::Proof);
     }
 
-    /// Records that a sync of its segment has made the partition durable beyond what the journal says, so that the next proof entry has its checkpoint offsets.
+    /// Records that a sync of its segment has made the partition durable beyond what the journal
+    /// says, so that the next proof entry has its checkpoint offsets.
     pub fn request_proof(&self) {
         self.journal.proofs.add_partition(&self.partition);
         self.journal.proofs.record_sync();
@@ -61,7 +62,8 @@ impl JournalHandle {
         self.journal.durable_ends.record_sync(&self.partition, end);
     }
 
-    /// Whether this many bytes are more than one commit carries of a partition, so that its segment is synced instead.
+    /// Whether this many bytes are more than one commit carries of a partition, so that its segment
+    /// is synced instead.
     pub fn exceeds_commit_limit(&self, bytes: u64) -> bool {
         usize::try_from(bytes).unwrap_or(usize::MAX) > self.journal.config.partition_bytes_max
     }
@@ -71,7 +73,9 @@ impl JournalHandle {
         unrecorded_bytes >= self.journal.config.unrecorded_bytes_max
     }
 
-    /// Durably records in the write-ahead journal that the partition is about to be truncated to `offsets`. One entry voids its earlier writes and sets the lower offsets. The partition must be synced, and nothing may be appended to it meanwhile.
+    /// Durably records in the write-ahead journal that the partition is about to be truncated to
+    /// `offsets`. One entry voids its earlier writes and sets the lower offsets. The partition must
+    /// be synced, and nothing may be appended to it meanwhile.
     pub fn commit_truncation(&self, offsets: CheckpointOffsets) -> Result<(), LogError> {
         let new_end = offsets.durable_end.0;
         self.journal.commit_failed_groups()?;

@@ -19,17 +19,20 @@ pub(crate) struct JournalPartition {
     pub(super) last_group_id: AtomicU64,
     /// Size of its batches in that group.
     pub(super) bytes_in_group: AtomicUsize,
-    /// The end offset of what was added to the journal, and the end offset of what the journal has made durable.
+    /// The end offset of what was added to the journal, and the end offset of what the journal has
+    /// made durable.
     pub(super) appended_end: AtomicI64,
     pub(super) committed_end: AtomicI64,
     /// The end offset that was last recorded for the partition ([`super::durable_ends`]).
     pub(super) recorded_end: AtomicI64,
-    /// The partition became durable further since the journal last stored its checkpoint offsets ([`super::proof`]).
+    /// The partition became durable further since the journal last stored its checkpoint offsets
+    /// ([`super::proof`]).
     pub(super) awaits_proof: AtomicBool,
 }
 
 impl JournalPartition {
-    /// Creates the state of a partition that has nothing in the write-ahead journal yet. `log_id` stands for it in journal entries.
+    /// Creates the state of a partition that has nothing in the write-ahead journal yet. `log_id`
+    /// stands for it in journal entries.
     pub(super) fn new(log_id: u32, topic: &str, index: i32, topic_id: Uuid) -> JournalPartition {
         JournalPartition {
             log_id,

@@ -6,12 +6,14 @@
 //! that only means another replay. Directories and files that the crash took are created again.
 //! Partitions that were forgotten are not.
 //!
-//! A start succeeds even if the disk has no space for this. Whatever is missing from a partition is written later ([`replay_unwritten`]). Until then, the partition is not opened and the journal is kept.
+//! A start succeeds even if the disk has no space for this. Whatever is missing from a partition is
+//! written later ([`replay_unwritten`]). Until then, the partition is not opened and the journal is
+//! kept.
 //!
 //! The journal is read one window at a time. First, the records of the window are processed in
-//! order. Then its writes are done, partition by partition ([`super::rewrite_in_place`]), and only then does
-//! the catalogue learn what they made durable. The delay does no harm: whatever invalidates an
-//! earlier write also has it forgotten, so that it is not replayed.
+//! order. Then its writes are done, partition by partition ([`super::rewrite_in_place`]), and only
+//! then does the catalogue learn what they made durable. The delay does no harm: whatever
+//! invalidates an earlier write also has it forgotten, so that it is not replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -36,7 +38,8 @@ const WINDOW_BYTES: usize = if cfg!(test) { 10_000 } else { 32 << 20 };
 pub(crate) struct ReplayReport {
     /// Partitions that the journal had records of.
     pub partitions: BTreeSet<TopicIdPartition>,
-    /// Partitions with records that are still only in the journal, because the disk has no space for them.
+    /// Partitions with records that are still only in the journal, because the disk has no space
+    /// for them.
     pub unwritten: BTreeSet<TopicIdPartition>,
     /// Number of entries.
     pub entry_count: usize,
@@ -66,7 +69,8 @@ pub(crate) struct ReplayTimes {
 }
 
 impl ReplayReport {
-    /// Logs the result of replaying the write-ahead journal of the log directory `dir`: what was replayed, what was damaged, and what the disk had no space for.
+    /// Logs the result of replaying the write-ahead journal of the log directory `dir`: what was
+    /// replayed, what was damaged, and what the disk had no space for.
     pub(crate) fn log_summary(&self, dir: &Path) {
         for damage in &self.damage {
             let (first, last) = (damage.first_sequence, damage.last_sequence);
@@ -95,7 +99,9 @@ impl ReplayReport {
     }
 }
 
-/// Replays the entries of the write-ahead journal: writes their batches into the segments again, and updates each partition's offsets in `catalogue`. Normally leaves the sync of the segments to the next checkpoint.
+/// Replays the entries of the write-ahead journal: writes their batches into the segments again,
+/// and updates each partition's offsets in `catalogue`. Normally leaves the sync of the segments to
+/// the next checkpoint.
 pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
@@ -116,7 +122,8 @@ pub(super) fn replay(
     Ok(replay.report)
 }
 
-/// Replays the entries of the write-ahead journal again, only for the `unwritten` partitions, which the disk had no space for at startup, and syncs them. Returns those that still do not fit.
+/// Replays the entries of the write-ahead journal again, only for the `unwritten` partitions, which
+/// the disk had no space for at startup, and syncs them. Returns those that still do not fit.
 pub(super) fn replay_unwritten(
     disk: &dyn Disk,
     dir: &Path,
@@ -144,7 +151,9 @@ struct JournalReplay<'a> {
     index_by_log_id: BTreeMap<u32, usize>,
     index_by_key: BTreeMap<TopicIdPartition, usize>,
     partitions: Vec<PartitionReplay>,
-    /// The catalogue entry that the last forget record removed, with the sequence number of that journal entry and the partition. Checkpoint offsets in the same journal entry mean a truncation, and restore the epochs from it.
+    /// The catalogue entry that the last forget record removed, with the sequence number of that
+    /// journal entry and the partition. Checkpoint offsets in the same journal entry mean a
+    /// truncation, and restore the epochs from it.
     last_forgotten: Option<(u64, TopicIdPartition, CatalogueEntry)>,
     window: ReplayWindow,
     /// If set, only these partitions are written.
@@ -160,7 +169,8 @@ struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// Extends the used part of the buffer by `len` bytes, for the next journal entry, and returns their range. They still hold old data.
+    /// Extends the used part of the buffer by `len` bytes, for the next journal entry, and returns
+    /// their range. They still hold old data.
     fn grow(&mut self, len: usize) -> Range<usize> {
         let range = self.used_len..self.used_len + len;
         self.used_len = range.end;
@@ -174,7 +184,8 @@ impl ReplayWindow {
 }
 
 impl<'a> JournalReplay<'a> {
-    /// Prepares to replay the journal entries in `chain` into the log directory `dir`. The replay updates `catalogue`, the stored state of all partitions.
+    /// Prepares to replay the journal entries in `chain` into the log directory `dir`. The replay
+    /// updates `catalogue`, the stored state of all partitions.
     fn new(
         disk: &'a dyn Disk,
         dir: &'a Path,
@@ -196,13 +207,15 @@ impl<'a> JournalReplay<'a> {
         }
     }
 
-    /// Reads and applies all journal entries in order. Their writes to segments are collected and done in bulk, and the last of them at the end.
+    /// Reads and applies all journal entries in order. Their writes to segments are collected and
+    /// done in bulk, and the last of them at the end.
     fn run(&mut self) -> Result<(), LogError> {
         let chain = self.chain;
         let mut previous_scope = None;
         for entry in &chain.entries {
             let scope = (entry.file_index, entry.header.process_nonce);
-            // The short ids that stand for partitions are valid only within one file of one process.
+            // The short ids that stand for partitions are valid only within one file of one
+            // process.
             if previous_scope != Some(scope) {
                 self.index_by_log_id.clear();
             }
@@ -213,7 +226,8 @@ impl<'a> JournalReplay<'a> {
         self.flush_writes()
     }
 
-    /// Reads a journal entry into the replay's buffer, and applies its records. Writes to segments are only queued, and refer to that buffer. If it is full, does the queued writes first.
+    /// Reads a journal entry into the replay's buffer, and applies its records. Writes to segments
+    /// are only queued, and refer to that buffer. If it is full, does the queued writes first.
     fn replay_entry(&mut self, entry: &IntactEntry) -> Result<(), LogError> {
         let len = usize::try_from(entry.header.len).unwrap_or(0);
         if self.window.used_len + len > WINDOW_BYTES {
@@ -242,7 +256,10 @@ impl<'a> JournalReplay<'a> {
         Ok(())
     }
 
-    /// Applies one record of the write-ahead journal, which ends at `record_end` in the replay's buffer. A definition binds a short log id to a partition. A write is queued unless a later forget record voids it. `CheckpointOffsets` raise the partition's checkpoint offsets in the catalogue, and a forget record for a whole partition removes it there.
+    /// Applies one record of the write-ahead journal, which ends at `record_end` in the replay's
+    /// buffer. A definition binds a short log id to a partition. A write is queued unless a later
+    /// forget record voids it. `CheckpointOffsets` raise the partition's checkpoint offsets in the
+    /// catalogue, and a forget record for a whole partition removes it there.
     fn apply_record(
         &mut self,
         record: &JournalRecord<'_>,
@@ -295,7 +312,8 @@ impl<'a> JournalReplay<'a> {
                 let index = self.index_by_log_id.get(&log_id);
                 if let Some(partition_replay) = index.and_then(|index| self.partitions.get(*index))
                 {
-                    // Offsets only rise, unless the log is truncated. Then the partition was forgotten first.
+                    // Offsets only rise, unless the log is truncated. Then the partition was
+                    // forgotten first.
                     let entry = self
                         .catalogue
                         .entry(partition_replay.key, &partition_replay.topic);
@@ -328,7 +346,8 @@ impl<'a> JournalReplay<'a> {
         }
     }
 
-    /// Binds the short id `log_id`, which journal records use, to a partition. Creates that partition's replay state if it is new, or has another topic name than before.
+    /// Binds the short id `log_id`, which journal records use, to a partition. Creates that
+    /// partition's replay state if it is new, or has another topic name than before.
     fn bind_log_id(&mut self, log_id: u32, key: TopicIdPartition, topic: &str) {
         let existing_index = self.index_by_key.get(&key).copied();
         let has_same_topic = |index: &usize| {
@@ -349,7 +368,9 @@ impl<'a> JournalReplay<'a> {
         self.index_by_log_id.insert(log_id, index);
     }
 
-    /// Binds `log_id` to its partition if the current journal file has not defined it, because that definition is in a damaged entry. Takes the definition from another entry of the same process.
+    /// Binds `log_id` to its partition if the current journal file has not defined it, because that
+    /// definition is in a damaged entry. Takes the definition from another entry of the same
+    /// process.
     fn recover_definition(&mut self, process_nonce: u64, log_id: u32) {
         let chain = self.chain;
         if !self.index_by_log_id.contains_key(&log_id)
@@ -359,7 +380,9 @@ impl<'a> JournalReplay<'a> {
         }
     }
 
-    /// Does the queued writes from the journal to the segments, and raises each partition's durable end in the catalogue. A partition that gets records beyond its recovery point, or lacks disk space, no longer counts as closed cleanly.
+    /// Does the queued writes from the journal to the segments, and raises each partition's durable
+    /// end in the catalogue. A partition that gets records beyond its recovery point, or lacks disk
+    /// space, no longer counts as closed cleanly.
     fn flush_writes(&mut self) -> Result<(), LogError> {
         let bytes = self
             .window

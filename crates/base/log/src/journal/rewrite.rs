@@ -1,13 +1,14 @@
 //! Writes replayed batches into the segments of their partitions.
 //!
 //! This module keeps the state of these partitions during a replay, and knows which topics own
-//! their directories. [`super::replay_producer_state`] hands over the writes of one window of the journal at a
-//! time and then has all of them done, partition by partition. Consecutive writes to a segment
-//! share one open file, and adjacent ones are joined. No file stays open afterwards: the system
-//! enlarges a process's file table in steps, and one step can take as long as opening a thousand
-//! files again.
+//! their directories. [`super::replay_producer_state`] hands over the writes of one window of the
+//! journal at a time and then has all of them done, partition by partition. Consecutive writes to a
+//! segment share one open file, and adjacent ones are joined. No file stays open afterwards: the
+//! system enlarges a process's file table in steps, and one step can take as long as opening a
+//! thousand files again.
 //!
-//! If the disk has no space for the writes of a partition, the partition is left as it is and the others continue. What it lacks stays in the journal and is written once there is space.
+//! If the disk has no space for the writes of a partition, the partition is left as it is and the
+//! others continue. What it lacks stays in the journal and is written once there is space.
 //!
 //! Several threads share the work if the disk is faster with more than one. All writes to one
 //! directory are done by the same thread, in the order of the journal.
@@ -56,7 +57,8 @@ pub(super) struct PartitionReplay {
     /// Base offsets of the segments that were written to. One that was written to again after
     /// another is listed again.
     written_segments: Vec<Offset>,
-    /// The offset after the last replayed batch, until [`PartitionReplay::take_end_offset`] is called.
+    /// The offset after the last replayed batch, until [`PartitionReplay::take_end_offset`] is
+    /// called.
     end_offset: Option<Offset>,
     /// The disk had no space for some of the writes.
     pub lacks_space: bool,
@@ -103,12 +105,15 @@ impl DirState {
     }
 }
 
-/// The topic ids of partition directories, by directory name. Nothing is known about names that are not listed.
+/// The topic ids of partition directories, by directory name. Nothing is known about names that are
+/// not listed.
 #[derive(Debug, Default)]
 pub(super) struct DirTopicIds(BTreeMap<String, Uuid>);
 
 impl DirTopicIds {
-    /// Reads the topic id from the `partition.metadata` in the directory of each of these partitions, without changing anything. Leaves out directories that are missing, have no valid id, or would lie outside of the log directory `dir`.
+    /// Reads the topic id from the `partition.metadata` in the directory of each of these
+    /// partitions, without changing anything. Leaves out directories that are missing, have no
+    /// valid id, or would lie outside of the log directory `dir`.
     pub fn read(
         disk: &dyn Disk,
         dir: &Path,
@@ -164,7 +169,10 @@ struct ReplayWriter<'a> {
     journal_bytes: &'a [u8],
 }
 
-/// Does the pending writes of all `partitions` during a replay of the journal, with at most `threads` threads. The writes refer to ranges of `journal_bytes`. Partitions are sharded by directory name, so that one thread does all writes to a directory. After an error, only some are done.
+/// Does the pending writes of all `partitions` during a replay of the journal, with at most
+/// `threads` threads. The writes refer to ranges of `journal_bytes`. Partitions are sharded by
+/// directory name, so that one thread does all writes to a directory. After an error, only some are
+/// done.
 pub(super) fn write_pending(
     disk: &dyn Disk,
     threads: usize,
@@ -238,7 +246,9 @@ pub(super) fn write_pending(
 }
 
 impl ReplayWriter<'_> {
-    /// Writes the batches that the journal's replay has queued for these partitions into their segments. A full disk is no error: it sets `lacks_space` on the partition, and the others continue.
+    /// Writes the batches that the journal's replay has queued for these partitions into their
+    /// segments. A full disk is no error: it sets `lacks_space` on the partition, and the others
+    /// continue.
     fn write_partitions(
         &self,
         partitions: Vec<&mut PartitionReplay>,
@@ -254,7 +264,9 @@ impl ReplayWriter<'_> {
         Ok(stats)
     }
 
-    /// Writes batches from the journal into the segments of one partition, after creating its directory if necessary, and adds to `stats`. Skips a directory that belongs to another topic. Adjacent writes are done as one.
+    /// Writes batches from the journal into the segments of one partition, after creating its
+    /// directory if necessary, and adds to `stats`. Skips a directory that belongs to another
+    /// topic. Adjacent writes are done as one.
     fn write_partition(
         &self,
         partition: &mut PartitionReplay,
@@ -300,7 +312,8 @@ impl ReplayWriter<'_> {
     }
 }
 
-/// Counts how many of these writes, from the first one on, are adjacent in the same segment, so that one system call can do them.
+/// Counts how many of these writes, from the first one on, are adjacent in the same segment, so
+/// that one system call can do them.
 fn count_adjacent_writes(writes: &[SegmentWrite]) -> usize {
     let is_adjacent = |(previous, next): (&SegmentWrite, &SegmentWrite)| {
         let end = u64::from(previous.position) + previous.batch_range.len() as u64;
@@ -314,7 +327,9 @@ fn count_adjacent_writes(writes: &[SegmentWrite]) -> usize {
 }
 
 impl PartitionReplay {
-    /// Creates the state of a partition for a replay of the journal. `dir_topic_ids` tells whether its directory in the log directory `dir` belongs to this topic, if that was already looked up.
+    /// Creates the state of a partition for a replay of the journal. `dir_topic_ids` tells whether
+    /// its directory in the log directory `dir` belongs to this topic, if that was already looked
+    /// up.
     pub fn new(
         dir: &Path,
         key: TopicIdPartition,
@@ -353,7 +368,9 @@ impl PartitionReplay {
         self.end_offset.take()
     }
 
-    /// Writes the batches of adjacent journal `writes` into their segment with one call, and returns their size. `segment` caches the open file between calls. Keeps the file's modification time, by which records without a timestamp expire.
+    /// Writes the batches of adjacent journal `writes` into their segment with one call, and
+    /// returns their size. `segment` caches the open file between calls. Keeps the file's
+    /// modification time, by which records without a timestamp expire.
     fn write_adjacent(
         &mut self,
         writer: &ReplayWriter<'_>,
@@ -386,7 +403,8 @@ impl PartitionReplay {
         } = segment.insert(open_segment);
 
         if position > *len {
-            // What belongs there was synced, or was in a journal entry that is damaged. Recovery quarantines the missing range, and keeps the records after it.
+            // What belongs there was synced, or was in a journal entry that is damaged. Recovery
+            // quarantines the missing range, and keeps the records after it.
             tracing::error!(
                 segment = %path.display(), position,
                 "durable records are missing before this position"
@@ -406,7 +424,8 @@ impl PartitionReplay {
         Ok(bytes_written)
     }
 
-    /// Finds out whether the partition directory belongs to this topic or another. If a crash took the directory or its `partition.metadata`, creates them again.
+    /// Finds out whether the partition directory belongs to this topic or another. If a crash took
+    /// the directory or its `partition.metadata`, creates them again.
     fn ensure_dir(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
         self.dir_state = match read_topic_id(disk, &self.path) {
             Some(topic_id) => DirState::for_topic_id(topic_id, self.key),
@@ -426,7 +445,8 @@ impl PartitionReplay {
         Ok(())
     }
 
-    /// Opens a segment file for the journal's replay, or creates it if a crash took it. Remembers it, so that it is synced later.
+    /// Opens a segment file for the journal's replay, or creates it if a crash took it. Remembers
+    /// it, so that it is synced later.
     fn open_segment(
         &mut self,
         disk: &dyn Disk,
@@ -450,7 +470,8 @@ impl PartitionReplay {
     }
 }
 
-/// Syncs the segments that a replay of the journal has written, with the metadata files and directories that it may have created again. For many files, syncs the whole file system instead.
+/// Syncs the segments that a replay of the journal has written, with the metadata files and
+/// directories that it may have created again. For many files, syncs the whole file system instead.
 pub(super) fn sync_replayed_files(
     disk: &dyn Disk,
     dir: &Path,

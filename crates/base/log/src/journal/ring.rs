@@ -45,8 +45,9 @@ struct RingFile {
 }
 
 impl RingFile {
-    /// Returns a descriptor of the file that nobody else uses, and opens one if necessary. The kernel reports a failed write-back once
-    /// to each descriptor, so of two syncs that share one, the wrong one might get the error.
+    /// Returns a descriptor of the file that nobody else uses, and opens one if necessary. The
+    /// kernel reports a failed write-back once to each descriptor, so of two syncs that share one,
+    /// the wrong one might get the error.
     fn exclusive_descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
         if let Some(unused) = self
             .descriptors
@@ -93,7 +94,8 @@ pub(super) struct EntryLocation {
     file: Arc<dyn File>,
     path: Arc<Path>,
     position: u64,
-    /// The file holds entries or zeros up to `filled_len`, and may be filled up to `filled_len_max`.
+    /// The file holds entries or zeros up to `filled_len`, and may be filled up to
+    /// `filled_len_max`.
     filled_len: u64,
     filled_len_max: u64,
 }
@@ -125,7 +127,9 @@ pub struct ZeroFillOutcome {
 }
 
 impl FileRing {
-    /// Opens the existing files of the journal in `dir`, which are reused as a ring. Entries from the sequence number `first_needed` on must be kept. `last_sequences` has the last entry of each file that has any. The next entry begins another file.
+    /// Opens the existing files of the journal in `dir`, which are reused as a ring. Entries from
+    /// the sequence number `first_needed` on must be kept. `last_sequences` has the last entry of
+    /// each file that has any. The next entry begins another file.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -163,7 +167,8 @@ impl FileRing {
         self.first_needed = first_needed;
     }
 
-    /// The size of the journal files that have entries which a restart would replay. The current file counts up to its last entry.
+    /// The size of the journal files that have entries which a restart would replay. The current
+    /// file counts up to its last entry.
     pub fn retained_bytes(&self) -> u64 {
         let mut bytes = 0;
         for (index, ring_file) in self.files.iter().enumerate() {
@@ -176,7 +181,8 @@ impl FileRing {
         bytes
     }
 
-    /// Whether writing a journal entry of `len` bytes would begin, truncate or grow a file, and not just overwrite preallocated space.
+    /// Whether writing a journal entry of `len` bytes would begin, truncate or grow a file, and not
+    /// just overwrite preallocated space.
     pub fn needs_file_change(&self, len: u64) -> bool {
         let end_position = self.position + entry::padded_len(len);
         let current_file = self.current_index.and_then(|index| self.files.get(index));
@@ -186,7 +192,9 @@ impl FileRing {
             || current_file.is_none_or(|ring_file| end_position > ring_file.filled_len)
     }
 
-    /// Returns where a journal entry of `len` bytes goes: after the last entry, or at the beginning of another file if it does not fit. That is a file whose entries are no longer needed, or a new one.
+    /// Returns where a journal entry of `len` bytes goes: after the last entry, or at the beginning
+    /// of another file if it does not fit. That is a file whose entries are no longer needed, or a
+    /// new one.
     pub fn locate_next_entry(
         &mut self,
         disk: &dyn Disk,
@@ -226,18 +234,22 @@ impl FileRing {
         })
     }
 
-    /// Moves the write position past the entry with this `header`, which goes where [`FileRing::locate_next_entry`] last said.
+    /// Moves the write position past the entry with this `header`, which goes where
+    /// [`FileRing::locate_next_entry`] last said.
     pub fn advance(&mut self, header: EntryHeader) {
         self.position += header.padded_len();
     }
 
-    /// Moves the write position back to `location` after a failed write. `later_commits` were in flight after it, and may have left intact entries.
+    /// Moves the write position back to `location` after a failed write. `later_commits` were in
+    /// flight after it, and may have left intact entries.
     pub fn rewind(&mut self, location: &EntryLocation, later_commits: usize) {
         self.position = location.position;
         self.has_orphans = later_commits > 0;
     }
 
-    /// After a failed write, truncates and syncs the current journal file at the write position. This removes the intact entries that followed the failed one, whose sequence numbers will be used again.
+    /// After a failed write, truncates and syncs the current journal file at the write position.
+    /// This removes the intact entries that followed the failed one, whose sequence numbers will be
+    /// used again.
     fn remove_orphaned_entries(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
         if self.has_orphans
             && let Some(ring_file) = self
@@ -268,8 +280,9 @@ impl FileRing {
         }
     }
 
-    /// Whether the zeros ahead of the entries run short, so that the next step of filling is due. Each step is taken as soon as the
-    /// entries have used up as much, because commits would have to wait for a burst of steps.
+    /// Whether the zeros ahead of the entries run short, so that the next step of filling is due.
+    /// Each step is taken as soon as the entries have used up as much, because commits would have
+    /// to wait for a burst of steps.
     pub fn needs_zero_fill(&self) -> bool {
         self.fill_progress().is_some_and(|progress| {
             progress.available_bytes
@@ -277,7 +290,9 @@ impl FileRing {
         })
     }
 
-    /// Returns the next range of a journal file to preallocate with zeros, so that commits need not grow the file. `None` if enough is filled ahead of the entries. If the current file will soon be full, prepares the next one, and creates it if necessary.
+    /// Returns the next range of a journal file to preallocate with zeros, so that commits need not
+    /// grow the file. `None` if enough is filled ahead of the entries. If the current file will
+    /// soon be full, prepares the next one, and creates it if necessary.
     pub fn next_zero_fill_range(
         &mut self,
         disk: &dyn Disk,
@@ -322,7 +337,9 @@ impl FileRing {
         }
     }
 
-    /// How many bytes are preallocated with zeros ahead of the journal's write position, how many should be, and which file to fill next. `None` before the first entry, when there is nothing to fill.
+    /// How many bytes are preallocated with zeros ahead of the journal's write position, how many
+    /// should be, and which file to fill next. `None` before the first entry, when there is nothing
+    /// to fill.
     fn fill_progress(&self) -> Option<FillProgress> {
         let current_file = self.files.get(self.current_index?)?;
         if current_file.filled_len + ALIGNMENT <= self.file_bytes {
@@ -359,7 +376,8 @@ impl FileRing {
             })
     }
 
-    /// Creates a journal file with the lowest free number as its name, syncs the directory, and returns its index in the ring.
+    /// Creates a journal file with the lowest free number as its name, syncs the directory, and
+    /// returns its index in the ring.
     fn add_file(&mut self, disk: &dyn Disk) -> Result<usize, LogError> {
         let is_in_use = |path: &Path| self.files.iter().any(|ring_file| *ring_file.path == *path);
         let paths_by_number = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
@@ -386,7 +404,9 @@ impl FileRing {
 }
 
 impl EntryLocation {
-    /// Writes a journal entry, which consists of whole pages, and syncs it. If it extends the file, also writes some zeros after it, so that the next commits need not. Returns by how many bytes the file grew.
+    /// Writes a journal entry, which consists of whole pages, and syncs it. If it extends the file,
+    /// also writes some zeros after it, so that the next commits need not. Returns by how many
+    /// bytes the file grew.
     pub fn write_and_sync(&self, entry: &[u8]) -> Result<u64, LogError> {
         let end_position = self.position + u64::try_from(entry.len()).unwrap_or(u64::MAX);
         let to_error = |operation| move |error| LogError::io(&self.path, operation, error);
@@ -414,7 +434,8 @@ impl EntryLocation {
 }
 
 impl ZeroFillRange {
-    /// Writes zeros to this range of a journal file and syncs them, so that later commits need not grow the file.
+    /// Writes zeros to this range of a journal file and syncs them, so that later commits need not
+    /// grow the file.
     pub fn fill(self) -> ZeroFillOutcome {
         let result = write_zeros(&*self.file, self.position, self.len)
             .map_err(|error| LogError::from_write(&self.path, "write", error))

@@ -42,7 +42,9 @@ struct DraftRun {
 }
 
 impl Log {
-    /// Does one step of maintaining the index from record keys to offsets. Indexes the end of the log and at most one older range, or removes the index if the log should have none. Backs off after a failure. Returns whether another call may find more to do at once.
+    /// Does one step of maintaining the index from record keys to offsets. Indexes the end of the
+    /// log and at most one older range, or removes the index if the log should have none. Backs off
+    /// after a failure. Returns whether another call may find more to do at once.
     pub fn index_keys(&self, throttle: &dyn IoThrottle) -> Result<bool, LogError> {
         let indexed_headers = self.config.load().key_index;
         let had_files = self
@@ -105,7 +107,10 @@ impl Log {
         paths.try_for_each(|path| files::remove(&*self.env.disk, &path))
     }
 
-    /// Adds runs (sorted files) to the key index for the end of the log and for at most one older range that no run covers. Skips quarantined ranges. Does nothing if the log is unchanged since the last idle call, or the disk is nearly full. Returns whether another call may find more to do at once.
+    /// Adds runs (sorted files) to the key index for the end of the log and for at most one older
+    /// range that no run covers. Skips quarantined ranges. Does nothing if the log is unchanged
+    /// since the last idle call, or the disk is nearly full. Returns whether another call may find
+    /// more to do at once.
     fn index_next_gap(
         &self,
         headers: IndexedHeaders,
@@ -169,7 +174,9 @@ impl Log {
         Ok(false)
     }
 
-    /// Reads the first batches in `gap`, a range of offsets that the key index does not cover, and collects their keys in a draft for a new index file. `None` if the segment has fewer than `bytes_min` from there on, or if `throttle` stops the work.
+    /// Reads the first batches in `gap`, a range of offsets that the key index does not cover, and
+    /// collects their keys in a draft for a new index file. `None` if the segment has fewer than
+    /// `bytes_min` from there on, or if `throttle` stops the work.
     fn collect_keys(
         &self,
         headers: IndexedHeaders,
@@ -244,7 +251,9 @@ impl Log {
         Ok(Some(draft).filter(|draft| !draft.header.offsets.is_empty()))
     }
 
-    /// Adds an entry to `draft`, a file of the key index in the making, for each record key and indexed header value in the batch. Returns the uncompressed size of its records. Unreadable records and control batches get no entries.
+    /// Adds an entry to `draft`, a file of the key index in the making, for each record key and
+    /// indexed header value in the batch. Returns the uncompressed size of its records. Unreadable
+    /// records and control batches get no entries.
     fn add_batch_keys(
         &self,
         indexed_headers: IndexedHeaders,
@@ -283,7 +292,9 @@ impl Log {
         section.len()
     }
 
-    /// Writes `draft` as a new run (sorted file) of the key index. First merges it with the adjacent earlier runs of the same segment that are at most twice as large, so that few small files remain. The merged runs are queued for removal.
+    /// Writes `draft` as a new run (sorted file) of the key index. First merges it with the
+    /// adjacent earlier runs of the same segment that are at most twice as large, so that few small
+    /// files remain. The merged runs are queued for removal.
     fn merge_and_write_run(
         &self,
         draft: DraftRun,
@@ -315,7 +326,8 @@ impl Log {
                 }
             };
 
-            // The lower half of an entry is its offset relative to the start of its run, which now moves back.
+            // The lower half of an entry is its offset relative to the start of its run, which now
+            // moves back.
             let offset_shift =
                 u64::from(to_relative_offset(older.offsets.start, older.offsets.end));
             merged.reserve_exact(entries.len());

@@ -1,6 +1,7 @@
 //! The file of one run (docs/format/keys.md): a header, a table of blocks, and sorted entries.
 //!
-//! The header's checksum covers the table, which has the checksum of each block. So a lookup reads and checks only the table and the blocks that it needs.
+//! The header's checksum covers the table, which has the checksum of each block. So a lookup reads
+//! and checks only the table and the blocks that it needs.
 
 use std::io::{self, IoSlice};
 use std::ops::{Range, RangeInclusive};
@@ -58,7 +59,8 @@ pub(super) fn invalid_data(what: &'static str) -> io::Error {
 }
 
 impl RunHeader {
-    /// Decodes the header of a key index file, and returns it with the stored checksum, which is not verified here. `None` if the magic number or a field is invalid.
+    /// Decodes the header of a key index file, and returns it with the stored checksum, which is
+    /// not verified here. `None` if the magic number or a field is invalid.
     fn decode(bytes: &[u8]) -> Option<(RunHeader, u32)> {
         let mut cursor = Cursor(bytes);
         let checksum = cursor.u32()?;
@@ -87,7 +89,9 @@ impl RunHeader {
         (self.table_len() + entry_index * ENTRY_LEN) as u64
     }
 
-    /// Writes one file of the key index into the empty `file`: this header, a table with the first entry and checksum of each block, and the blocks of `entries`. These are sorted, and as many as the header says.
+    /// Writes one file of the key index into the empty `file`: this header, a table with the first
+    /// entry and checksum of each block, and the blocks of `entries`. These are sorted, and as many
+    /// as the header says.
     pub fn write(&self, file: &dyn File, entries: &[KeyEntry]) -> io::Result<()> {
         let mut table = MAGIC.to_vec();
         let offsets = &self.offsets;
@@ -117,7 +121,8 @@ impl RunHeader {
 }
 
 impl RunTable {
-    /// Reads the header and the table of blocks of a key index file, and verifies the file's length and their checksum.
+    /// Reads the header and the table of blocks of a key index file, and verifies the file's length
+    /// and their checksum.
     pub fn read(file: &dyn File) -> io::Result<RunTable> {
         let mut bytes = vec![0; RUN_HEADER_LEN];
         file.read_exact_at(&mut bytes, 0)?;

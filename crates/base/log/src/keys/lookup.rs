@@ -53,7 +53,8 @@ pub struct KeyLookup<'a> {
 struct RunCursor {
     file: Arc<dyn File>,
     table: RunTable,
-    /// The offsets that the lookup has not passed yet. The caller gets them to scan if the run's file fails.
+    /// The offsets that the lookup has not passed yet. The caller gets them to scan if the run's
+    /// file fails.
     remaining_offsets: Range<Offset>,
     matching_entries: RangeInclusive<KeyEntry>,
     blocks: Range<usize>,
@@ -61,7 +62,10 @@ struct RunCursor {
 }
 
 impl Log {
-    /// Starts a search of the key index for the records in `offsets` that have `term` as their key or in an indexed header. The result yields candidate offsets, and whole ranges to scan where no run (index file) covers the log. It may leave out records whose timestamps are not in `timestamps`.
+    /// Starts a search of the key index for the records in `offsets` that have `term` as their key
+    /// or in an indexed header. The result yields candidate offsets, and whole ranges to scan where
+    /// no run (index file) covers the log. It may leave out records whose timestamps are not in
+    /// `timestamps`.
     #[must_use]
     pub fn look_up_key(
         &self,
@@ -79,7 +83,8 @@ impl Log {
             offsets.clone(),
             runs.iter().map(|run| run.header.offsets.clone()),
         ) {
-            // Split the gap at the segment boundaries, so that each range can be skipped by its segment's age.
+            // Split the gap at the segment boundaries, so that each range can be skipped by its
+            // segment's age.
             let next_segment_index =
                 segments.partition_point(|segment| segment.base_offset <= gap.start);
             let segment_boundaries = segments
@@ -117,7 +122,8 @@ impl Log {
 }
 
 impl KeyLookup<'_> {
-    /// Opens the key index file with this `header`, to look up the search term's hash among `offsets`. Fails if the file was replaced meanwhile.
+    /// Opens the key index file with this `header`, to look up the search term's hash among
+    /// `offsets`. Fails if the file was replaced meanwhile.
     fn open_cursor(&self, offsets: Range<Offset>, header: &RunHeader) -> io::Result<RunCursor> {
         let (file, table) = self.log.open_run(&header.offsets)?;
         if table.header != *header {
@@ -138,7 +144,8 @@ impl KeyLookup<'_> {
         })
     }
 
-    /// Whether all records of the segment with this offset are older than the requested timestamps, so that the search can skip it. False if that is unknown.
+    /// Whether all records of the segment with this offset are older than the requested timestamps,
+    /// so that the search can skip it. False if that is unknown.
     fn is_too_old(&self, offset: Offset) -> bool {
         if *self.timestamps.start() <= 0 {
             return false;
@@ -152,7 +159,8 @@ impl KeyLookup<'_> {
 }
 
 impl RunCursor {
-    /// Returns the next offset in this key index file that has the search term's hash, reading further blocks as needed. `None` when there are no more.
+    /// Returns the next offset in this key index file that has the search term's hash, reading
+    /// further blocks as needed. `None` when there are no more.
     fn next_hit(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
         loop {
             if let Some(hit) = direction.next_of(&mut self.hits) {
@@ -182,7 +190,9 @@ impl RunCursor {
 impl Iterator for KeyLookup<'_> {
     type Item = Range<Offset>;
 
-    /// Returns the next offsets that may have the search term: a single one from the key index, or a range that the caller has to scan. If an index file cannot be read, it is discarded, and its remaining offsets are returned for a scan.
+    /// Returns the next offsets that may have the search term: a single one from the key index, or
+    /// a range that the caller has to scan. If an index file cannot be read, it is discarded, and
+    /// its remaining offsets are returned for a scan.
     fn next(&mut self) -> Option<Range<Offset>> {
         let (unsearched_offsets, header, error) = loop {
             if let Some(mut cursor) = self.cursor.take() {

@@ -16,10 +16,12 @@ use super::runs;
 use crate::names;
 use crate::segment::Segment;
 
-/// The state that `index_keys` keeps between calls. If nothing has changed, the next call skips the search for gaps.
+/// The state that `index_keys` keeps between calls. If nothing has changed, the next call skips the
+/// search for gaps.
 #[derive(Debug, Default)]
 pub(super) struct IndexingProgress {
-    /// The log end, the number of runs and the number of damaged ranges when a call last found nothing to do.
+    /// The log end, the number of runs and the number of damaged ranges when a call last found
+    /// nothing to do.
     pub(super) idle_state: Option<(Offset, usize, usize)>,
     pub(super) retry_at: Duration,
 }
@@ -30,7 +32,8 @@ pub(crate) struct KeyIndex {
     pub(super) runs: Mutex<IndexRuns>,
     /// The log may have files of the index, which have to be removed if it should have no index.
     pub(super) has_files: AtomicBool,
-    /// The log end and the segments before the last call of `index_keys`, if that call left nothing to do.
+    /// The log end and the segments before the last call of `index_keys`, if that call left nothing
+    /// to do.
     pub(super) caught_up_with: Mutex<Option<IndexedState>>,
     pub(super) progress: Mutex<runs::IndexingProgress>,
 }
@@ -54,9 +57,11 @@ pub(super) struct IndexRun {
 }
 
 impl KeyIndex {
-    /// The key index of a log that is being opened, from the names in its directory. Each of its files is a *run*, which covers a range of offsets. It reads no file yet.
+    /// The key index of a log that is being opened, from the names in its directory. Each of its
+    /// files is a *run*, which covers a range of offsets. It reads no file yet.
     pub fn from_dir_entries(entries: &[DirEntry], log_end: Offset) -> KeyIndex {
-        // A run beyond the log end is invalid: a crash has taken its records, and other records will get their offsets.
+        // A run beyond the log end is invalid: a crash has taken its records, and other records
+        // will get their offsets.
         let (unchecked, obsolete) =
             run_ranges_in(entries).partition(|offsets| offsets.end <= log_end);
         let runs = Mutex::new(IndexRuns {
@@ -71,7 +76,8 @@ impl KeyIndex {
         }
     }
 
-    /// Discards a run (one file of the key index) that cannot be read. The next call of `index_keys` builds it again.
+    /// Discards a run (one file of the key index) that cannot be read. The next call of
+    /// `index_keys` builds it again.
     pub(super) fn discard_run(&self, dir: &Path, header: &RunHeader, error: &io::Error) {
         let mut runs = self.runs.lock();
         // It may have been merged into a larger one meanwhile.

@@ -1,8 +1,13 @@
 //! Finds damage in an open log and keeps readers away from it.
 //!
-//! Readers compare their position in the log with the list of damaged ranges, which is published as a whole and which almost no log has. A read that runs into unknown damage returns an error and adds the segment to [`SuspectSegments`](crate::log::suspects::SuspectSegments). The owner of that list has the segment examined later, so that readers do not wait for it.
+//! Readers compare their position in the log with the list of damaged ranges, which is published as
+//! a whole and which almost no log has. A read that runs into unknown damage returns an error and
+//! adds the segment to [`SuspectSegments`](crate::log::suspects::SuspectSegments). The owner of
+//! that list has the segment examined later, so that readers do not wait for it.
 //!
-//! Examining a segment takes no lock. Only if something was found, it takes `sync_lock` and checks that the segment is still part of the log. Changes by truncation, retention or compaction are not damage.
+//! Examining a segment takes no lock. Only if something was found, it takes `sync_lock` and checks
+//! that the segment is still part of the log. Changes by truncation, retention or compaction are
+//! not damage.
 
 use std::io;
 use std::path::Path;
@@ -67,7 +72,8 @@ impl Log {
         self.scrub_where(|segment| segment.base_offset == base_offset, throttle)
     }
 
-    /// Verifies every batch of the segment whose file is `path`, and quarantines damaged ranges, so that they are no longer served.
+    /// Verifies every batch of the segment whose file is `path`, and quarantines damaged ranges, so
+    /// that they are no longer served.
     pub(crate) fn scrub_file(
         &self,
         path: &Path,
@@ -76,7 +82,8 @@ impl Log {
         self.scrub_where(|segment| segment.path() == path, throttle)
     }
 
-    /// Verifies every batch of the segments for which `is_selected` returns true, and quarantines damaged ranges, so that they are no longer served.
+    /// Verifies every batch of the segments for which `is_selected` returns true, and quarantines
+    /// damaged ranges, so that they are no longer served.
     fn scrub_where(
         &self,
         is_selected: impl Fn(&Segment) -> bool,
@@ -94,7 +101,8 @@ impl Log {
         Ok(report)
     }
 
-    /// Verifies every batch of one segment, quarantines what is damaged so that it is no longer served, and adds to the counts in `report`.
+    /// Verifies every batch of one segment, quarantines what is damaged so that it is no longer
+    /// served, and adds to the counts in `report`.
     fn scrub_one(
         &self,
         segment: &Arc<Segment>,
@@ -130,7 +138,8 @@ impl Log {
         Ok(())
     }
 
-    /// Verifies the batches of a segment up to `segment_end`, and returns its damaged parts. A missing file is damaged as a whole. Returns `None` if `throttle` stopped the check.
+    /// Verifies the batches of a segment up to `segment_end`, and returns its damaged parts. A
+    /// missing file is damaged as a whole. Returns `None` if `throttle` stopped the check.
     fn find_segment_damage(
         &self,
         segment: &Segment,
@@ -188,7 +197,8 @@ impl Log {
         }
     }
 
-    /// Adds damaged parts of a segment to the log's quarantine, the durable list of ranges that are no longer served. Returns how many were not known before.
+    /// Adds damaged parts of a segment to the log's quarantine, the durable list of ranges that are
+    /// no longer served. Returns how many were not known before.
     fn quarantine_parts(
         &self,
         segment: &Arc<Segment>,
@@ -250,7 +260,8 @@ impl Log {
             .and_then(|quarantine| quarantine.damaged_regions(base_offset))
     }
 
-    /// Removes from the log's quarantine (its durable list of damaged ranges) those for which `should_retain` returns false. The caller holds `sync_lock`.
+    /// Removes from the log's quarantine (its durable list of damaged ranges) those for which
+    /// `should_retain` returns false. The caller holds `sync_lock`.
     pub(crate) fn retain_damaged_ranges(
         &self,
         should_retain: impl Fn(&DamagedRange) -> bool,
@@ -268,7 +279,8 @@ impl Log {
         Ok(())
     }
 
-    /// The offset, at most `end`, up to which the log can be read from `from` without running into a quarantined (damaged) range. Fails if `from` is inside one.
+    /// The offset, at most `end`, up to which the log can be read from `from` without running into
+    /// a quarantined (damaged) range. Fails if `from` is inside one.
     pub(crate) fn undamaged_end(&self, from: Offset, end: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.quarantine.load();
         let Some(ranges) = &*quarantine else {
@@ -286,7 +298,8 @@ impl Log {
         }
     }
 
-    /// Passes the `result` of a read through. If it found damage, queues the segment for a scrub, which will quarantine the damaged range.
+    /// Passes the `result` of a read through. If it found damage, queues the segment for a scrub,
+    /// which will quarantine the damaged range.
     pub(crate) fn queue_scrub_on_damage<T>(
         &self,
         result: Result<T, LogError>,

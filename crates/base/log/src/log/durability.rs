@@ -1,6 +1,9 @@
 //! Makes a log durable: syncs, checkpoints, and closing.
 //!
-//! A sync has two halves, so that many logs can share one sync of the file system. [`Log::prepare_sync`] writes the small files that are due and collects everything that is not durable. [`Log::complete_sync`] records that it is durable now. The caller holds `sync_lock` in between; appends continue.
+//! A sync has two halves, so that many logs can share one sync of the file system.
+//! [`Log::prepare_sync`] writes the small files that are due and collects everything that is not
+//! durable. [`Log::complete_sync`] records that it is durable now. The caller holds `sync_lock` in
+//! between; appends continue.
 //!
 //! After a crash between the two halves, any part of what was written may be on disk. Only the
 //! second half raises `synced_end`, so recovery does not rely on it.
@@ -66,7 +69,8 @@ impl PreparedSync {
 }
 
 impl LogWriter {
-    /// Schedules the index files of the active segment, and a producer snapshot at the log end, for the next sync to write.
+    /// Schedules the index files of the active segment, and a producer snapshot at the log end, for
+    /// the next sync to write.
     fn schedule_index_and_snapshot(&mut self, log_end: Offset) {
         let active_segment = self.active_segment.clone();
         let index = Arc::new(self.active_segment.index_snapshot());
@@ -88,7 +92,8 @@ impl Log {
         self.sync_if_needed()
     }
 
-    /// Syncs the log if it has unsynced data, and returns the durable end. The caller holds `sync_lock`.
+    /// Syncs the log if it has unsynced data, and returns the durable end. The caller holds
+    /// `sync_lock`.
     fn sync_if_needed(&self) -> Result<Offset, LogError> {
         // An empty log needs no sync. Its file names are synced with its first record.
         if self.is_unsynced() {
@@ -98,7 +103,10 @@ impl Log {
         }
     }
 
-    /// Syncs the segments for appends that bypassed the write-ahead journal, and returns the durable end. Reports the sync's duration for throttling and latency statistics. Now and then, records the synced end in the journal, because recovery has to check everything after it.
+    /// Syncs the segments for appends that bypassed the write-ahead journal, and returns the
+    /// durable end. Reports the sync's duration for throttling and latency statistics. Now and
+    /// then, records the synced end in the journal, because recovery has to check everything after
+    /// it.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
         // Nobody waits for the large syncs of a relaxed topic.
@@ -136,7 +144,10 @@ impl Log {
         Ok(durable_end)
     }
 
-    /// Copies the appends that bypassed the write-ahead journal, and wait for a sync of the segment, into the journal if they are small enough. Later appends may then use the journal again. Under a steady load some appends always wait, so one burst would otherwise keep the log out of the journal permanently.
+    /// Copies the appends that bypassed the write-ahead journal, and wait for a sync of the
+    /// segment, into the journal if they are small enough. Later appends may then use the journal
+    /// again. Under a steady load some appends always wait, so one burst would otherwise keep the
+    /// log out of the journal permanently.
     fn try_resume_journaling(&self) {
         let Some(journal_handle) = &self.journal else {
             return;
@@ -188,7 +199,9 @@ impl Log {
         }
     }
 
-    /// Adds the log's durable end and recovery point to the journal's next *proof entry*, which shows that earlier entries were durable. Does nothing for a closed log, which is either fully synced or deleted.
+    /// Adds the log's durable end and recovery point to the journal's next *proof entry*, which
+    /// shows that earlier entries were durable. Does nothing for a closed log, which is either
+    /// fully synced or deleted.
     pub(crate) fn queue_offsets_for_proof(&self) {
         let Some(journal_handle) = &self.journal else {
             return;
@@ -205,7 +218,8 @@ impl Log {
         }
     }
 
-    /// Makes everything appended so far durable, and returns the durable end. Commits the write-ahead journal, and syncs the segments only for appends that bypassed it.
+    /// Makes everything appended so far durable, and returns the durable end. Commits the
+    /// write-ahead journal, and syncs the segments only for appends that bypassed it.
     pub fn commit(&self) -> Result<Offset, LogError> {
         self.ensure_writable()?;
         if let Some(journal_handle) = &self.journal {
@@ -224,7 +238,8 @@ impl Log {
         }
     }
 
-    /// Raises the durable end to what the write-ahead journal has committed. Returns whether there are records that are not in the journal and still need a sync of their segment.
+    /// Raises the durable end to what the write-ahead journal has committed. Returns whether there
+    /// are records that are not in the journal and still need a sync of their segment.
     pub(crate) fn advance_durable_end(&self) -> bool {
         // A truncation holds this lock while it lowers the durable end and the journal's.
         let writer = self.writer.lock();
@@ -264,7 +279,8 @@ impl Log {
         Ok(writer.extra_snapshot_offset.replace(log_end))
     }
 
-    /// Removes the producer snapshot at the offset `old_snapshot`, which a newer one has superseded. Keeps it if a segment begins at that offset.
+    /// Removes the producer snapshot at the offset `old_snapshot`, which a newer one has
+    /// superseded. Keeps it if a segment begins at that offset.
     pub(crate) fn remove_superseded_snapshot(
         &self,
         old_snapshot: Option<Offset>,
@@ -282,7 +298,9 @@ impl Log {
         Ok(())
     }
 
-    /// Syncs the log's segments and pending small files, and returns the durable end. If file descriptors run out, leaves the work to the next sync. Any other failed sync fences the log directory. The caller holds `sync_lock`.
+    /// Syncs the log's segments and pending small files, and returns the durable end. If file
+    /// descriptors run out, leaves the work to the next sync. Any other failed sync fences the log
+    /// directory. The caller holds `sync_lock`.
     pub(crate) fn sync_locked(&self) -> Result<Offset, LogError> {
         let prepared = self.prepare_sync(SyncMethod::PerFile)?;
         let result = self.sync_prepared_files(&prepared);
@@ -295,14 +313,15 @@ impl Log {
         }
     }
 
-    /// Syncs the files and directories in `prepared`. Syncs the whole file system instead if some of the files were closed to save descriptors.
+    /// Syncs the files and directories in `prepared`. Syncs the whole file system instead if some
+    /// of the files were closed to save descriptors.
     fn sync_prepared_files(&self, prepared: &PreparedSync) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         let to_error = |error| LogError::io(&self.dir, "sync", error);
         let batch = &prepared.batch;
         if batch.has_closed_files {
-            // Pass the log directory: `Disk::watch_write_errors` was called for it, so this reports every
-            // failed write.
+            // Pass the log directory: `Disk::watch_write_errors` was called for it, so this reports
+            // every failed write.
             return disk
                 .sync_all(self.dir.parent().unwrap_or(&self.dir))
                 .map_err(to_error);
@@ -322,7 +341,9 @@ impl Log {
         }
     }
 
-    /// Leaves to the next sync what this one could not do because there was no file descriptor to open a directory. Files that were open are either synced or covered by `has_closed_files`. The caller holds `sync_lock`.
+    /// Leaves to the next sync what this one could not do because there was no file descriptor to
+    /// open a directory. Files that were open are either synced or covered by `has_closed_files`.
+    /// The caller holds `sync_lock`.
     pub(crate) fn defer_sync(&self, prepared: PreparedSync) {
         let batch = SyncBatch {
             files: Vec::new(),
@@ -331,7 +352,9 @@ impl Log {
         self.writer.lock().unsynced.put_back(batch);
     }
 
-    /// The first half of a sync. Takes over everything that is unsynced, writes the small files that are due (indexes and producer snapshots), and returns what has to be synced. The caller holds `sync_lock` until [`Log::complete_sync`].
+    /// The first half of a sync. Takes over everything that is unsynced, writes the small files
+    /// that are due (indexes and producer snapshots), and returns what has to be synced. The caller
+    /// holds `sync_lock` until [`Log::complete_sync`].
     pub(crate) fn prepare_sync(&self, method: SyncMethod) -> Result<PreparedSync, LogError> {
         let (mut batch, active_base_offset, end_offset) = {
             let mut writer = self.writer.lock();
@@ -355,7 +378,8 @@ impl Log {
             }
 
             let unjournaled_bytes = std::mem::take(&mut unsynced.unjournaled.bytes);
-            // After this much, the next appends bypass the write-ahead journal, because writing them twice costs more than a sync.
+            // After this much, the next appends bypass the write-ahead journal, because writing
+            // them twice costs more than a sync.
             unsynced.unjournaled.is_high_volume =
                 self.journal.as_ref().is_some_and(|journal_handle| {
                     journal_handle.exceeds_commit_limit(unjournaled_bytes)
@@ -391,7 +415,8 @@ impl Log {
         })
     }
 
-    /// The second half of a sync. Records that everything in `prepared` is durable, and returns the new durable end.
+    /// The second half of a sync. Records that everything in `prepared` is durable, and returns the
+    /// new durable end.
     pub(crate) fn complete_sync(&self, prepared: &PreparedSync) -> Offset {
         let end_offset = prepared.end_offset;
         assert!(
@@ -404,7 +429,8 @@ impl Log {
         if let Some(journal_handle) = &self.journal
             && end_offset > self.durable_end()
         {
-            // Recorded on disk first, because an acknowledgement may follow as soon as the durable end rises.
+            // Recorded on disk first, because an acknowledgement may follow as soon as the durable
+            // end rises.
             journal_handle.record_durable_end(end_offset);
         }
         self.synced_end.fetch_max(end_offset.0, Ordering::AcqRel);
@@ -423,7 +449,9 @@ impl Log {
         writer.unsynced.has_records() || self.log_end() > self.synced_end()
     }
 
-    /// Writes the offset and time indexes, the transaction index or the producer snapshot that `file` describes, and adds what still has to be synced to `files_to_sync`. For offset and time indexes, returns the base offset of their segment and their checksum.
+    /// Writes the offset and time indexes, the transaction index or the producer snapshot that
+    /// `file` describes, and adds what still has to be synced to `files_to_sync`. For offset and
+    /// time indexes, returns the base offset of their segment and their checksum.
     fn write_pending_file(
         &self,
         file: &PendingFile,
@@ -453,9 +481,9 @@ impl Log {
             PendingFile::TxnIndex(segment, aborted) => {
                 let path = segment.path_with_extension(names::TXN_INDEX);
                 let content = TxnIndexFile::encode(aborted, segment.end().size);
-                // Recovery takes the list as complete up to the next snapshot, which may survive a crash
-                // before this sync ends. So an older list must be gone before that is written. An empty
-                // list replaces only an empty one, or a file that does not count.
+                // Recovery takes the list as complete up to the next snapshot, which may survive a
+                // crash before this sync ends. So an older list must be gone before that is
+                // written. An empty list replaces only an empty one, or a file that does not count.
                 if aborted.is_empty() {
                     files_to_sync.push(files::write(disk, &path, &content)?);
                 } else {
@@ -485,12 +513,16 @@ impl Log {
         result
     }
 
-    /// Reopens the log after the sync that must follow [`Log::begin_close`] failed. If it stayed closed, nobody would remember that it has unsynced data. The caller has held `sync_lock` since [`Log::begin_close`].
+    /// Reopens the log after the sync that must follow [`Log::begin_close`] failed. If it stayed
+    /// closed, nobody would remember that it has unsynced data. The caller has held `sync_lock`
+    /// since [`Log::begin_close`].
     pub(crate) fn undo_close(&self) {
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// The first half of closing. Stops appends and schedules the index files and producer snapshot that the next open relies on. The caller holds `sync_lock` and must sync afterwards. Returns false if the log was already closed.
+    /// The first half of closing. Stops appends and schedules the index files and producer snapshot
+    /// that the next open relies on. The caller holds `sync_lock` and must sync afterwards. Returns
+    /// false if the log was already closed.
     pub(crate) fn begin_close(&self) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
         if self.is_closed.load(Ordering::Acquire) {
@@ -512,7 +544,8 @@ impl Log {
         Ok(true)
     }
 
-    /// Writes and syncs everything that closing the log would, while it stays open. The close then has nothing to wait for.
+    /// Writes and syncs everything that closing the log would, while it stays open. The close then
+    /// has nothing to wait for.
     pub(crate) fn sync_for_close(&self) -> Result<(), LogError> {
         let _guard = self.sync_lock.lock();
         let is_open = self.prepare_close()?;
@@ -522,7 +555,8 @@ impl Log {
         Ok(())
     }
 
-    /// Schedules the files that a close would write, while appends continue. Returns false if the log is already closed.
+    /// Schedules the files that a close would write, while appends continue. Returns false if the
+    /// log is already closed.
     pub(crate) fn prepare_close(&self) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
         if self.is_closed.load(Ordering::Acquire) {
@@ -531,7 +565,9 @@ impl Log {
         self.schedule_closing_files(&mut writer).map(|()| true)
     }
 
-    /// Schedules the index files and the producer snapshot that speed up the next open, for the next sync to write. Skips them if they are up to date, or if scanning the active segment would be faster.
+    /// Schedules the index files and the producer snapshot that speed up the next open, for the
+    /// next sync to write. Skips them if they are up to date, or if scanning the active segment
+    /// would be faster.
     fn schedule_closing_files(&self, writer: &mut LogWriter) -> Result<(), LogError> {
         self.ensure_not_fenced()?;
         if self.log_end() > Offset::ZERO
@@ -555,9 +591,12 @@ impl Log {
         unindexed < self.config.load().close_index_bytes && self.quarantine.load().is_none()
     }
 
-    /// The state that lets a cleanly closed log be opened without recovery, and be checked for retention without opening it. `None` if the log is still open, was deleted or is not fully synced.
+    /// The state that lets a cleanly closed log be opened without recovery, and be checked for
+    /// retention without opening it. `None` if the log is still open, was deleted or is not fully
+    /// synced.
     pub(crate) fn clean_close_state(&self) -> Option<CleanClose> {
-        // No need to check whether an I/O error has fenced the log directory. A log that was closed before the failure is unchanged, and closing one afterwards fails or is undone.
+        // No need to check whether an I/O error has fenced the log directory. A log that was closed
+        // before the failure is unchanged, and closing one afterwards fails or is undone.
         let is_cleanly_closed =
             self.is_closed() && !self.is_deleted() && self.synced_end() == self.log_end();
         let segments = self.segments.load();

@@ -1,10 +1,12 @@
 //! Overwrites a damaged range with the same batches from another replica.
 //!
-//! Replicas store batches verbatim. So batches that have the range's offsets, epochs and size are the bytes that were there. Anything
-//! else is rejected: compaction has changed one of the two logs, or a file has lost bytes. A gap in the offsets is accepted only if one
-//! response spans the whole range. Otherwise an old batch could replace a later one of the same size.
+//! Replicas store batches verbatim. So batches that have the range's offsets, epochs and size are
+//! the bytes that were there. Anything else is rejected: compaction has changed one of the two
+//! logs, or a file has lost bytes. A gap in the offsets is accepted only if one response spans the
+//! whole range. Otherwise an old batch could replace a later one of the same size.
 //!
-//! The range stays quarantined until all of it is written and synced. A crash before that leaves it as damaged as it was.
+//! The range stays quarantined until all of it is written and synced. A crash before that leaves it
+//! as damaged as it was.
 
 use std::io::IoSlice;
 
@@ -30,7 +32,8 @@ pub enum RepairOutcome {
     Incomplete,
     /// The range can be read again.
     Complete,
-    /// The batches are rejected. They differ from those that were there, or they are transactional and the log's transaction state was rebuilt without them.
+    /// The batches are rejected. They differ from those that were there, or they are transactional
+    /// and the log's transaction state was rebuilt without them.
     Rejected,
     /// The log no longer has this range.
     RangeGone,
@@ -55,7 +58,9 @@ impl RangeRepair {
 }
 
 impl Log {
-    /// Overwrites the next part of a quarantined (damaged) range with `bytes`, batches from another replica, and syncs them. They must match the range in offsets, leader epochs and size. Once the whole range is written, it is served again.
+    /// Overwrites the next part of a quarantined (damaged) range with `bytes`, batches from another
+    /// replica, and syncs them. They must match the range in offsets, leader epochs and size. Once
+    /// the whole range is written, it is served again.
     pub fn repair(
         &self,
         repair: &mut RangeRepair,
@@ -77,7 +82,8 @@ impl Log {
                 return Ok(RepairOutcome::Rejected);
             };
 
-            // The transaction state was rebuilt without this range, so it would not know of transactional batches there.
+            // The transaction state was rebuilt without this range, so it would not know of
+            // transactional batches there.
             if header.base_offset < next_offset
                 || self.epoch_for_offset(header.base_offset) != Some(header.leader_epoch)
                 || (self.was_skipped_by_replay(damage) && header.attributes.is_transactional())
@@ -91,7 +97,8 @@ impl Log {
 
         let end_position = u64::from(repair.position) + bytes.len() as u64;
         let completes_range = end_position == u64::from(damage.end_position);
-        // A gap in the offsets is accepted only if `bytes` span the whole range. Otherwise an old batch could replace a later one of the same size.
+        // A gap in the offsets is accepted only if `bytes` span the whole range. Otherwise an old
+        // batch could replace a later one of the same size.
         let fits = if completes_range {
             next_offset == damage.end_offset && (!has_gap || repair.position == damage.position)
         } else {
@@ -128,7 +135,8 @@ impl Log {
             return Ok(RepairOutcome::Incomplete);
         }
 
-        // Update the segment before the quarantine: a reader that is let into the range must not skip it.
+        // Update the segment before the quarantine: a reader that is let into the range must not
+        // skip it.
         let other_regions = self
             .damaged_regions(segment.base_offset)
             .into_iter()
@@ -142,7 +150,8 @@ impl Log {
         Ok(RepairOutcome::Complete)
     }
 
-    /// Whether the log may have missed the end of a transaction, because its state was rebuilt despite damage that is still there.
+    /// Whether the log may have missed the end of a transaction, because its state was rebuilt
+    /// despite damage that is still there.
     #[must_use]
     pub fn may_have_missed_markers(&self) -> bool {
         self.quarantine_at_replay.load().is_some()
@@ -152,7 +161,8 @@ impl Log {
                 .any(|damage| damage.end_offset > damage.start_offset.max(self.log_start()))
     }
 
-    /// Whether a part of the range was already damaged when the log last rebuilt its producer and transaction state.
+    /// Whether a part of the range was already damaged when the log last rebuilt its producer and
+    /// transaction state.
     fn was_skipped_by_replay(&self, damage: &DamagedRange) -> bool {
         let quarantine_at_replay = self.quarantine_at_replay.load();
         let mut skipped_ranges = quarantine_at_replay

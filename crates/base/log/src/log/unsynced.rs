@@ -1,8 +1,9 @@
 //! Tracks everything in a log that is not durable yet: bytes in segments, small files, and file
 //! names.
 //!
-//! Appends add to it. A sync takes all of it ([`UnsyncedState::take_for_sync`]) and puts back what it could not
-//! make durable. [`UnsyncedState::truncate`] resets it after a truncation. The append lock guards it.
+//! Appends add to it. A sync takes all of it ([`UnsyncedState::take_for_sync`]) and puts back what
+//! it could not make durable. [`UnsyncedState::truncate`] resets it after a truncation. The append
+//! lock guards it.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ pub(crate) struct UnsyncedState {
     pub journaled_bytes: u64,
     /// Other files with unsynced bytes, mostly those of sealed segments.
     pub files: Vec<UnsyncedFile>,
-    /// There are more such files, but they are not kept open. Only a sync of the whole file system covers them.
+    /// There are more such files, but they are not kept open. Only a sync of the whole file system
+    /// covers them.
     pub has_closed_files: bool,
     /// Small files that were written but not synced. They do not matter until the log has records.
     pub small_files: Vec<Arc<dyn File>>,
@@ -86,7 +88,8 @@ impl UnsyncedState {
             || !self.pending_files.is_empty()
     }
 
-    /// Hands all unsynced files and directory changes of a log over to a sync, and resets this state. `active_file` is the file of the active segment.
+    /// Hands all unsynced files and directory changes of a log over to a sync, and resets this
+    /// state. `active_file` is the file of the active segment.
     pub(super) fn take_for_sync(&mut self, active_file: &Arc<dyn File>) -> SyncBatch {
         let mut files: Vec<_> = self
             .files

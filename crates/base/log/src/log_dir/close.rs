@@ -1,6 +1,9 @@
 //! Syncs and closes many logs at once: checkpoints, idle logs, and shutdown.
 //!
-//! A few logs are synced one by one. For many logs, all files are written first and then the whole file system is synced once, because individual syncs would take much longer in total. The `sync_lock` of each of these logs is held meanwhile; appends continue. Code that takes several of them must do so in the order of the logs' keys to avoid a deadlock.
+//! A few logs are synced one by one. For many logs, all files are written first and then the whole
+//! file system is synced once, because individual syncs would take much longer in total. The
+//! `sync_lock` of each of these logs is held meanwhile; appends continue. Code that takes several
+//! of them must do so in the order of the logs' keys to avoid a deadlock.
 //!
 //! The journal is released only when everything in it is synced elsewhere. So a log that cannot be
 //! closed stays open for the next checkpoint, and a log that somebody else is closing does not
@@ -25,10 +28,14 @@ const INDIVIDUAL_SYNCS_MAX: usize = 32;
 /// A log with fewer bytes in the journal is not worth a sync of its own.
 pub(crate) const WRITE_BACK_BYTES_MIN: u64 = 32 << 10;
 
-/// With more unsynced logs than this, none is synced on its own ahead of a checkpoint, because the others would have to wait too long.
+/// With more unsynced logs than this, none is synced on its own ahead of a checkpoint, because the
+/// others would have to wait too long.
 pub(crate) const WRITE_BACK_LOGS_MAX: usize = 256;
 
-/// How many idle logs are closed at once: `IDLE_CLOSE_BATCH_MIN` or one in `IDLE_CLOSE_DIVISOR` of the open logs, whichever is more. Anyone who needs one of them has to wait until the whole batch is closed, which speaks for small batches. But every batch syncs the whole file system, which speaks for few.
+/// How many idle logs are closed at once: `IDLE_CLOSE_BATCH_MIN` or one in `IDLE_CLOSE_DIVISOR` of
+/// the open logs, whichever is more. Anyone who needs one of them has to wait until the whole batch
+/// is closed, which speaks for small batches. But every batch syncs the whole file system, which
+/// speaks for few.
 const IDLE_CLOSE_BATCH_MIN: usize = 256;
 const IDLE_CLOSE_DIVISOR: usize = 128;
 
@@ -43,7 +50,10 @@ impl LogDir {
         .0
     }
 
-    /// Syncs all logs of the directory, one by one or with one sync of the file system if they are many. Then stores their recovery points in the catalogue, the file with every partition's state. Releases the write-ahead journal's entries only if everything in them is synced in the segments.
+    /// Syncs all logs of the directory, one by one or with one sync of the file system if they are
+    /// many. Then stores their recovery points in the catalogue, the file with every partition's
+    /// state. Releases the write-ahead journal's entries only if everything in them is synced in
+    /// the segments.
     fn sync_logs_and_write_catalogue(&self) -> Result<(), LogError> {
         let next_sequence = self.journal.begin_replay_point();
         let is_journal_replayed = self.retry_replay()?;
@@ -52,7 +62,8 @@ impl LogDir {
         unsynced_logs.retain(|log| log.is_unsynced());
 
         if (INDIVIDUAL_SYNCS_MAX + 1..=WRITE_BACK_LOGS_MAX).contains(&unsynced_logs.len()) {
-            // Sync the large logs one by one first. If the disk got all of the data at once, commits would wait for all of it.
+            // Sync the large logs one by one first. If the disk got all of the data at once,
+            // commits would wait for all of it.
             for log in &unsynced_logs {
                 if log.journaled_bytes() >= WRITE_BACK_BYTES_MIN {
                     self.write_back(log);
@@ -122,12 +133,14 @@ impl LogDir {
     }
 
     /// Closes the logs that nobody has used since the last call. Works in batches, because anyone
-    /// who needs a log that is being closed has to wait for its whole batch. A batch is synced while
-    /// it is still open, so that this wait does not include a sync, which a hung disk never ends.
+    /// who needs a log that is being closed has to wait for its whole batch. A batch is synced
+    /// while it is still open, so that this wait does not include a sync, which a hung disk never
+    /// ends.
     pub fn close_idle_logs(&self) {
         let open_logs = self.open_logs_with_keys();
         let batch_size = IDLE_CLOSE_BATCH_MIN.max(open_logs.len() / IDLE_CLOSE_DIVISOR);
-        // The check may read from the disk, so make it without holding a lock. Make it just before each batch, because a log may be used again while others are being closed.
+        // The check may read from the disk, so make it without holding a lock. Make it just before
+        // each batch, because a log may be used again while others are being closed.
         let mut idle_logs = open_logs
             .into_iter()
             .filter(|(_, log)| !log.check_and_reset_in_use());
@@ -148,7 +161,8 @@ impl LogDir {
         }
     }
 
-    /// Syncs everything that closing these logs would, but leaves them open. Returns one error if any failed. The logs must be in the order of their keys.
+    /// Syncs everything that closing these logs would, but leaves them open. Returns one error if
+    /// any failed. The logs must be in the order of their keys.
     fn sync_for_close(&self, logs: &[Arc<Log>]) -> Option<LogError> {
         if logs.len() > INDIVIDUAL_SYNCS_MAX {
             self.sync_together(logs, |log| log.prepare_close(), |_| {})
@@ -179,7 +193,9 @@ impl LogDir {
         self.close_and_unload(victims);
     }
 
-    /// Closes these logs to free their file descriptors, and keeps only their entries in the in-memory catalogue, from which they are opened again on demand. Skips those that somebody else is opening or closing. A log that cannot be synced stays open.
+    /// Closes these logs to free their file descriptors, and keeps only their entries in the
+    /// in-memory catalogue, from which they are opened again on demand. Skips those that somebody
+    /// else is opening or closing. A log that cannot be synced stays open.
     fn close_and_unload(&self, mut batch: Vec<(TopicIdPartition, Arc<Log>)>) {
         // Their sync locks have to be taken in the order of the keys.
         batch.sort_by_key(|(key, _)| *key);
@@ -225,7 +241,10 @@ impl LogDir {
         }
     }
 
-    /// Closes every log and records that in the catalogue, the file with every partition's state, so that the next start does not have to recover them. Waits for logs that are being opened or closed, and rejects attempts to open others. Afterwards another process may use the log directory.
+    /// Closes every log and records that in the catalogue, the file with every partition's state,
+    /// so that the next start does not have to recover them. Waits for logs that are being opened
+    /// or closed, and rejects attempts to open others. Afterwards another process may use the log
+    /// directory.
     pub fn close(&self) -> Result<(), LogError> {
         self.journal.stop_proofs();
         {
@@ -244,7 +263,8 @@ impl LogDir {
         result
     }
 
-    /// Syncs the segments that were restored from the write-ahead journal at startup, including those of partitions that were not opened since.
+    /// Syncs the segments that were restored from the write-ahead journal at startup, including
+    /// those of partitions that were not opened since.
     fn sync_replayed_segments(&self) -> Result<(), LogError> {
         if self.has_unsynced_replay.load(Ordering::Acquire) {
             self.ensure_not_fenced()?;
@@ -254,7 +274,8 @@ impl LogDir {
         Ok(())
     }
 
-    /// Syncs the whole file system. A failure fences the log directory, which then takes no more writes. Running out of file descriptors does not, because nothing was attempted.
+    /// Syncs the whole file system. A failure fences the log directory, which then takes no more
+    /// writes. Running out of file descriptors does not, because nothing was attempted.
     fn sync_file_system(&self) -> Result<(), LogError> {
         let result = self.env.disk.sync_all(&self.path);
         match result.map_err(|error| LogError::io(&self.path, "sync", error)) {
@@ -263,7 +284,9 @@ impl LogDir {
         }
     }
 
-    /// Closes all open logs at shutdown, and writes their final state to the catalogue file. Releases the write-ahead journal's entries only if every log was synced and no records are left only in the journal.
+    /// Closes all open logs at shutdown, and writes their final state to the catalogue file.
+    /// Releases the write-ahead journal's entries only if every log was synced and no records are
+    /// left only in the journal.
     fn close_all_logs(&self) -> Result<(), LogError> {
         let is_journal_replayed = self.retry_replay();
         self.sync_replayed_segments()?;
@@ -285,7 +308,8 @@ impl LogDir {
         failure.map_or(catalogue_result, Err)
     }
 
-    /// Closes and syncs `logs`, with one sync of the file system if they are many, and removes the files of their deleted segments. Tries all of them, and returns one error if any failed.
+    /// Closes and syncs `logs`, with one sync of the file system if they are many, and removes the
+    /// files of their deleted segments. Tries all of them, and returns one error if any failed.
     fn close_together(&self, logs: &[Arc<Log>]) -> Option<LogError> {
         let failure = if logs.len() > INDIVIDUAL_SYNCS_MAX {
             self.sync_together(logs, |log| log.begin_close(), |log| log.undo_close())
@@ -308,7 +332,10 @@ impl LogDir {
         failure
     }
 
-    /// Syncs many logs with one sync of the file system. Calls `prepare` for each, and skips the log if that returns false. Calls `undo` for logs that were prepared but not synced. The logs must be in the order of their keys, because their sync locks are held together. If there was an error, returns it after all other logs were handled.
+    /// Syncs many logs with one sync of the file system. Calls `prepare` for each, and skips the
+    /// log if that returns false. Calls `undo` for logs that were prepared but not synced. The logs
+    /// must be in the order of their keys, because their sync locks are held together. If there was
+    /// an error, returns it after all other logs were handled.
     fn sync_together(
         &self,
         logs: &[Arc<Log>],

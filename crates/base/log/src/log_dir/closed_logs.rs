@@ -1,4 +1,5 @@
-//! Describes partitions whose logs were closed cleanly, from the catalogue and without opening them.
+//! Describes partitions whose logs were closed cleanly, from the catalogue and without opening
+//! them.
 
 use records::{Offset, Timestamp};
 use uuid::Uuid;
@@ -19,8 +20,8 @@ pub struct ClosedLogState {
     /// The time from which the age of the first segment counts. Unknown if an older version closed
     /// the log.
     pub retention_timestamp: Option<Timestamp>,
-    /// Whether a transaction is open. The last stable offset is then below the log end, and only the
-    /// log knows it.
+    /// Whether a transaction is open. The last stable offset is then below the log end, and only
+    /// the log knows it.
     pub has_open_transaction: bool,
 }
 
@@ -41,7 +42,8 @@ impl ClosedLogState {
 }
 
 impl LogDir {
-    /// The stored state of a partition whose log was closed cleanly, without opening it. `None` if the log is open, needs recovery or does not exist.
+    /// The stored state of a partition whose log was closed cleanly, without opening it. `None` if
+    /// the log is open, needs recovery or does not exist.
     #[must_use]
     pub fn closed_log_state(&self, topic_id: Uuid, partition: i32) -> Option<ClosedLogState> {
         let logs = self.logs.lock();
@@ -77,7 +79,8 @@ impl LogDir {
                 || logs.open.contains_key(&key)
                 || logs.catalogue.get(key).is_some()
         };
-        // A process that was killed may have created the directory without storing the partition's state.
+        // A process that was killed may have created the directory without storing the partition's
+        // state.
         !is_known
             && !self
                 .env

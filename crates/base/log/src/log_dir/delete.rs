@@ -2,11 +2,12 @@
 //! their directories, and finally by removing their files.
 //!
 //! Removing files takes time, because large files are truncated step by step first, unless somebody
-//! reads them ([`files::shrink_while`]). [`LogDir::remove_deleted_files`] does that separately, and stops
-//! early if the log directory is closed or fenced.
+//! reads them ([`files::shrink_while`]). [`LogDir::remove_deleted_files`] does that separately, and
+//! stops early if the log directory is closed or fenced.
 //!
 //! If a crash or a stop interrupts a deletion, the next start finishes it: the directory's new name
-//! is enough ([`DeletedPartitions::find_interrupted`](crate::log_dir::deleted::DeletedPartitions::find_interrupted)).
+//! is enough
+//! ([`DeletedPartitions::find_interrupted`](crate::log_dir::deleted::DeletedPartitions::find_interrupted)).
 //! The directory of an unknown topic is reported and left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,8 @@ impl LogDir {
         }
     }
 
-    /// Deletes a partition directory, whether or not its log is open, and whatever topic id it has. Also drops the stored state of every topic id that has used this name.
+    /// Deletes a partition directory, whether or not its log is open, and whatever topic id it has.
+    /// Also drops the stored state of every topic id that has used this name.
     pub fn delete_partition(&self, topic: &str, partition: i32) -> Result<(), LogError> {
         let dir = self.path.join(names::partition_dir(topic, partition));
         let metadata = self
@@ -86,7 +88,11 @@ impl LogDir {
         self.remove_deleted_files()
     }
 
-    /// Returns the directories of partitions whose topic ids fail `is_known`, and leaves them alone. If such a partition is in the catalogue (the stored list of partitions) but has no directory, the deletion of its topic was interrupted, and its entry is dropped. The result includes directories that the catalogue no longer lists, because a deletion is recorded before the directory is renamed.
+    /// Returns the directories of partitions whose topic ids fail `is_known`, and leaves them
+    /// alone. If such a partition is in the catalogue (the stored list of partitions) but has no
+    /// directory, the deletion of its topic was interrupted, and its entry is dropped. The result
+    /// includes directories that the catalogue no longer lists, because a deletion is recorded
+    /// before the directory is renamed.
     pub fn find_orphaned_dirs(&self, is_known: impl Fn(Uuid) -> bool) -> Vec<PathBuf> {
         let unknown_partitions: Vec<(TopicIdPartition, PathBuf)> = {
             let logs = self.logs.lock();
@@ -119,7 +125,8 @@ impl LogDir {
         orphaned_dirs
     }
 
-    /// Deletes the partitions of topics that were deleted while this directory was not in use. No log may be open.
+    /// Deletes the partitions of topics that were deleted while this directory was not in use. No
+    /// log may be open.
     pub fn delete_topics(&self, is_deleted: impl Fn(Uuid) -> bool) -> Result<(), LogError> {
         let mut dirs: Vec<PathBuf> = self
             .uncatalogued_dirs()
@@ -140,7 +147,8 @@ impl LogDir {
 
         let mut topics: BTreeMap<(String, Uuid), Vec<i32>> = BTreeMap::new();
         for dir in dirs {
-            // Check the topic id in the directory itself. A later topic of the same name may have taken it over.
+            // Check the topic id in the directory itself. A later topic of the same name may have
+            // taken it over.
             let metadata = self
                 .env
                 .disk
@@ -166,7 +174,8 @@ impl LogDir {
             })
     }
 
-    /// The topic id and index of every partition in this log directory: those in the catalogue, its stored list of partitions, and those that only have a directory.
+    /// The topic id and index of every partition in this log directory: those in the catalogue, its
+    /// stored list of partitions, and those that only have a directory.
     #[must_use]
     pub fn stored_partitions(&self) -> Vec<(Uuid, i32)> {
         let unlisted = self.uncatalogued_dirs().filter_map(|(topic_id, path)| {
@@ -178,15 +187,16 @@ impl LogDir {
         partitions
     }
 
-    /// Whether a partition has no files here, or files whose records end at `end`. Does not open its log.
+    /// Whether a partition has no files here, or files whose records end at `end`. Does not open
+    /// its log.
     #[must_use]
     pub fn is_absent_or_ends_at(&self, topic: &str, partition: i32, end: Offset) -> bool {
         let dir = self.path.join(names::partition_dir(topic, partition));
         !self.env.disk.exists(&dir) || self.read_end_offset(&dir) == Some(end)
     }
 
-    /// Reads the last segment in a partition directory and returns the offset after its last batch. `None` if there is no segment or it
-    /// cannot be read.
+    /// Reads the last segment in a partition directory and returns the offset after its last batch.
+    /// `None` if there is no segment or it cannot be read.
     fn read_end_offset(&self, dir: &Path) -> Option<Offset> {
         let entries = self.env.disk.read_dir(dir).ok()?;
         let segment_files = entries
@@ -206,7 +216,8 @@ impl LogDir {
         })
     }
 
-    /// The partition directories that the catalogue, the stored list of partitions, does not have, with their topic ids. Leaves out those without a readable `partition.metadata`.
+    /// The partition directories that the catalogue, the stored list of partitions, does not have,
+    /// with their topic ids. Leaves out those without a readable `partition.metadata`.
     pub(super) fn uncatalogued_dirs(&self) -> impl Iterator<Item = (Uuid, PathBuf)> {
         let entries = self.env.disk.read_dir(&self.path).unwrap_or_default();
         let catalogued_names: BTreeSet<String> = {
@@ -232,8 +243,8 @@ impl LogDir {
         })
     }
 
-    /// Deletes partitions durably by renaming their directories. [`LogDir::remove_deleted_files`] removes
-    /// the files.
+    /// Deletes partitions durably by renaming their directories. [`LogDir::remove_deleted_files`]
+    /// removes the files.
     pub fn delete_partitions(
         &self,
         topic: &str,
@@ -243,7 +254,9 @@ impl LogDir {
         self.remove_partitions(topic, topic_id, partitions, Disposal::Delete)
     }
 
-    /// Durably takes partitions of one topic out of the log directory: closes their logs, voids their records in the write-ahead journal, renames their directories, and drops their stored state. `disposal` says when the files are removed.
+    /// Durably takes partitions of one topic out of the log directory: closes their logs, voids
+    /// their records in the write-ahead journal, renames their directories, and drops their stored
+    /// state. `disposal` says when the files are removed.
     pub(super) fn remove_partitions(
         &self,
         topic: &str,
@@ -352,7 +365,9 @@ impl LogDir {
         self.fatal_error.get().is_none() && !self.logs.lock().is_dir_closed
     }
 
-    /// Removes the renamed directory of a deleted partition. First truncates, step by step, the segment files that nobody reads, because freeing a large file at once would stall syncs. Stops early if the log directory is closed or has failed.
+    /// Removes the renamed directory of a deleted partition. First truncates, step by step, the
+    /// segment files that nobody reads, because freeing a large file at once would stall syncs.
+    /// Stops early if the log directory is closed or has failed.
     fn remove_partition_dir(&self, dir: &Path, log: Option<Arc<Log>>) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         let in_use = log.map(files_in_use).unwrap_or_default();

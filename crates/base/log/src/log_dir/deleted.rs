@@ -19,7 +19,8 @@ pub(super) struct DeletedPartitions {
     pub(super) pending_removal: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
     /// The directories that stay until the new copy of their partition is complete.
     pub(super) replaced: Mutex<Vec<(TopicIdPartition, PathBuf)>>,
-    /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal) takes it to wait for that.
+    /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal)
+    /// takes it to wait for that.
     pub(super) removal_lock: Mutex<()>,
     /// Some deletions are not in the journal yet, because the disk was full.
     pub(super) has_unrecorded: AtomicBool,
@@ -31,7 +32,9 @@ impl DeletedPartitions {
         self.pending_removal.lock().push_back((dir, None));
     }
 
-    /// Finds, among the `entries` of the log directory `path`, the renamed partition directories whose files the last process did not remove: deleted ones, and the old copies of replicas that are being copied anew.
+    /// Finds, among the `entries` of the log directory `path`, the renamed partition directories
+    /// whose files the last process did not remove: deleted ones, and the old copies of replicas
+    /// that are being copied anew.
     pub fn find_interrupted(path: &Path, entries: Vec<DirEntry>) -> DeletedPartitions {
         let replaced = Mutex::new(find_replaced(path, &entries));
         let is_deleted =
@@ -54,7 +57,8 @@ fn find_replaced(path: &Path, entries: &[DirEntry]) -> Vec<(TopicIdPartition, Pa
     entries.iter().filter_map(parse).collect()
 }
 
-/// Parses the topic id and the partition index from a name like `TOPIC-PARTITION.TOPIC_ID.PARTITION.UNIQUE-replaced`.
+/// Parses the topic id and the partition index from a name like
+/// `TOPIC-PARTITION.TOPIC_ID.PARTITION.UNIQUE-replaced`.
 fn parse_replaced_dir(name: &str) -> Option<TopicIdPartition> {
     let mut parts = name.strip_suffix(names::REPLACED_DIR)?.rsplit('.').skip(1);
     let partition = parts.next()?.parse().ok()?;

@@ -112,7 +112,9 @@ impl std::fmt::Debug for LogDirClaim {
 }
 
 impl LogDirClaim {
-    /// Locks a log directory for this node, and checks that its `meta.properties` matches the node and cluster. A directory that is missing or empty is initialized first, with the given cluster id and directory id. Those that are not given are drawn at random.
+    /// Locks a log directory for this node, and checks that its `meta.properties` matches the node
+    /// and cluster. A directory that is missing or empty is initialized first, with the given
+    /// cluster id and directory id. Those that are not given are drawn at random.
     pub fn acquire(
         env: &Env,
         path: &Path,
@@ -174,7 +176,8 @@ impl LogDirClaim {
 }
 
 impl LogDirIdentity {
-    /// Checks that the log directory at `path`, which has this identity, belongs to the node and, if one is given, to the cluster.
+    /// Checks that the log directory at `path`, which has this identity, belongs to the node and,
+    /// if one is given, to the cluster.
     pub fn check(
         &self,
         path: &Path,
@@ -226,7 +229,8 @@ fn create_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns true if `path` is a log directory of Walser, and false if it is missing or empty and may be initialized. Fails if it belongs to a Kafka broker or holds other files.
+/// Returns true if `path` is a log directory of Walser, and false if it is missing or empty and may
+/// be initialized. Fails if it belongs to a Kafka broker or holds other files.
 fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError> {
     if !disk.exists(path) {
         return Ok(false);
@@ -249,7 +253,8 @@ fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError>
     let entries = disk
         .read_dir(path)
         .map_err(|source| unwritable_error(path, source))?;
-    // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
+    // Files left by an interrupted first start of ours or by `rm *`, and files that file systems
+    // create.
     let harmless_names = [
         LOCK,
         REPLACES_LOST,
@@ -275,7 +280,8 @@ fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError>
     })
 }
 
-/// The content of a log directory's `meta.properties`: Kafka's version 1, with one more line that marks it as Walser's.
+/// The content of a log directory's `meta.properties`: Kafka's version 1, with one more line that
+/// marks it as Walser's.
 fn format_meta_properties(identity: &LogDirIdentity) -> String {
     format!(
         "version=1\ncluster.id={}\nnode.id={}\ndirectory.id={}\n{WALSER_VERSION_LINE}\n",
@@ -285,7 +291,8 @@ fn format_meta_properties(identity: &LogDirIdentity) -> String {
     )
 }
 
-/// Reads the ids of the cluster, the node and the directory from the [`META`] file of the log directory `path`.
+/// Reads the ids of the cluster, the node and the directory from the [`META`] file of the log
+/// directory `path`.
 fn read_identity(disk: &dyn Disk, path: &Path) -> Result<LogDirIdentity, LogDirError> {
     let meta_path = path.join(META);
     let bytes = disk

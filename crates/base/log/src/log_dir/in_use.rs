@@ -1,7 +1,8 @@
-//! Tells a crash from a clean stop: the file [`IN_USE`] exists from the opening of a log directory until it is closed.
+//! Tells a crash from a clean stop: the file [`IN_USE`] exists from the opening of a log directory
+//! until it is closed.
 //!
-//! The catalogue and the journal cannot tell. A closed log may be reopened, and receive appends that bypass the journal, long before
-//! the next catalogue says so.
+//! The catalogue and the journal cannot tell. A closed log may be reopened, and receive appends
+//! that bypass the journal, long before the next catalogue says so.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use crate::error::LogError;
 use crate::files;
 use crate::names::{self, IN_USE};
 
-/// Creates the `.in-use` file, which exists until a clean shutdown. Returns true if it already exists, which means that the last process crashed. The caller syncs the directory.
+/// Creates the `.in-use` file, which exists until a clean shutdown. Returns true if it already
+/// exists, which means that the last process crashed. The caller syncs the directory.
 pub(super) fn create_marker(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     let path = dir.join(IN_USE);
     if disk.exists(&path) {
@@ -33,7 +35,9 @@ pub(super) fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), LogError>
     files::sync_dir(disk, dir)
 }
 
-/// After a crash, finds the logs that the catalogue, the stored state of all partitions, lists as closed cleanly but that were written to since. Clears that state in their entries, so that they are recovered.
+/// After a crash, finds the logs that the catalogue, the stored state of all partitions, lists as
+/// closed cleanly but that were written to since. Clears that state in their entries, so that they
+/// are recovered.
 pub(super) fn invalidate_stale_closes(disk: &dyn Disk, dir: &Path, catalogue: &mut Catalogue) {
     for topic in catalogue.topics.values_mut() {
         for (partition, entry) in &mut topic.partitions {
@@ -46,7 +50,8 @@ pub(super) fn invalidate_stale_closes(disk: &dyn Disk, dir: &Path, catalogue: &m
     }
 }
 
-/// Whether a log's files differ from its state at a clean close with the end offset `log_end`: the last segment has another size, or a new segment follows it.
+/// Whether a log's files differ from its state at a clean close with the end offset `log_end`: the
+/// last segment has another size, or a new segment follows it.
 fn has_changed(disk: &dyn Disk, dir: &Path, clean_close: &CleanClose, log_end: Offset) -> bool {
     let segment_path = |base_offset| dir.join(names::segment_file(base_offset, names::LOG));
     let size = disk

@@ -43,7 +43,8 @@ impl LogDir {
         self.fatal_error.get().is_none() && self.free_space.is_ballast_due()
     }
 
-    /// Creates the ballast file, which reserves a few megabytes, or removes it when another program has filled the disk.
+    /// Creates the ballast file, which reserves a few megabytes, or removes it when another program
+    /// has filled the disk.
     pub fn maintain_ballast(&self) {
         self.free_space.maintain_ballast();
     }
@@ -68,7 +69,9 @@ impl LogDir {
         self.journal.is_proof_missing()
     }
 
-    /// Makes sure that damage to the last entry of the write-ahead journal can be told from a torn write, by writing another entry after it with the offsets of the recently written logs. Acts mainly once nothing was committed since the last call. Call this about once a second.
+    /// Makes sure that damage to the last entry of the write-ahead journal can be told from a torn
+    /// write, by writing another entry after it with the offsets of the recently written logs. Acts
+    /// mainly once nothing was committed since the last call. Call this about once a second.
     pub fn write_proof_if_due(&self) -> Result<(), LogError> {
         self.journal.write_proof_if_due(|keys| {
             for key in keys {
@@ -101,7 +104,8 @@ impl LogDir {
         self.journal.zero_fill_ahead()
     }
 
-    /// Verifies the segments in which reads found damage, if their logs are open, and quarantines the damaged ranges. Returns how many of those are new.
+    /// Verifies the segments in which reads found damage, if their logs are open, and quarantines
+    /// the damaged ranges. Returns how many of those are new.
     pub fn scrub_suspect_segments(&self, throttle: &dyn IoThrottle) -> u64 {
         let mut new_ranges = 0;
         while let Some((dir, base_offset)) = self.suspect_segments.pop() {

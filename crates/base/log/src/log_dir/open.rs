@@ -31,7 +31,8 @@ use crate::names::{self, CATALOGUE};
 const CATALOGUE_BYTES_MAX: u64 = 512 << 20;
 
 impl LogDir {
-    /// Whether the directory, which need not be open, is known to hold no records: it has neither a journal nor a partition's directory.
+    /// Whether the directory, which need not be open, is known to hold no records: it has neither a
+    /// journal nor a partition's directory.
     #[must_use]
     pub fn holds_no_records(disk: &dyn Disk, path: &Path) -> bool {
         let may_hold_records = |entry: &DirEntry| {
@@ -46,7 +47,8 @@ impl LogDir {
         LogDir::open_in_cluster(env, path, node_id, None)
     }
 
-    /// Locks and opens a log directory. Initializes it if it is empty or missing. Fails if it belongs to another node, or to another cluster than `cluster_id`.
+    /// Locks and opens a log directory. Initializes it if it is empty or missing. Fails if it
+    /// belongs to another node, or to another cluster than `cluster_id`.
     pub fn open_in_cluster(
         env: &Env,
         path: &Path,
@@ -56,7 +58,9 @@ impl LogDir {
         LogDir::open_with(env, path, node_id, cluster_id, JournalConfig::default())
     }
 
-    /// Locks and opens a log directory, with the given settings for its write-ahead journal. Initializes it if it is empty or missing. Fails if it belongs to another node, or to another cluster than `cluster_id`.
+    /// Locks and opens a log directory, with the given settings for its write-ahead journal.
+    /// Initializes it if it is empty or missing. Fails if it belongs to another node, or to another
+    /// cluster than `cluster_id`.
     pub fn open_with(
         env: &Env,
         path: &Path,
@@ -68,7 +72,9 @@ impl LogDir {
         LogDir::open_claimed(env, path, claim, journal_config)
     }
 
-    /// Opens a log directory that this process has locked. Reads the catalogue (the file with every partition's state), replays the write-ahead journal into the segments, and rebuilds the catalogue if it is missing. The logs themselves are recovered later, when they are opened.
+    /// Opens a log directory that this process has locked. Reads the catalogue (the file with every
+    /// partition's state), replays the write-ahead journal into the segments, and rebuilds the
+    /// catalogue if it is missing. The logs themselves are recovered later, when they are opened.
     pub fn open_claimed(
         env: &Env,
         path: &Path,
@@ -134,7 +140,8 @@ impl LogDir {
         let has_replayed = replay_report.entry_count > 0 || !replay_report.damage.is_empty();
         let is_replay_synced = has_replayed && !replay_report.needs_sync;
 
-        // The sequence numbers of lost journal entries will be used again, and the checkpoint offsets in the new entries must count.
+        // The sequence numbers of lost journal entries will be used again, and the checkpoint
+        // offsets in the new entries must count.
         let is_catalogue_ahead = catalogue.offsets_replay_start > journal.begin_replay_point();
         catalogue.offsets_replay_start = journal_start;
         // A rebuilt catalogue is newer than all checkpoint offsets in the journal.
@@ -188,7 +195,9 @@ impl LogDir {
         Ok(dir)
     }
 
-    /// Raises each partition's durable end in the catalogue, the stored state of all partitions, to the offset in `ends`. Recovery then takes nothing below that for a torn write. Such a partition no longer counts as closed cleanly.
+    /// Raises each partition's durable end in the catalogue, the stored state of all partitions, to
+    /// the offset in `ends`. Recovery then takes nothing below that for a torn write. Such a
+    /// partition no longer counts as closed cleanly.
     fn raise_durable_ends(&self, ends: BTreeMap<TopicIdPartition, Offset>) {
         // A new partition whose appends have all bypassed the journal has only its directory.
         let is_catalogued = |key: &TopicIdPartition| self.logs.lock().catalogue.get(*key).is_some();
@@ -218,7 +227,9 @@ impl LogDir {
     }
 }
 
-/// Reads the catalogue, the file with every partition's state, and returns it with its checksum. A missing file gives an empty catalogue and no checksum. A damaged one is an error, because recovery would otherwise truncate acknowledged records.
+/// Reads the catalogue, the file with every partition's state, and returns it with its checksum. A
+/// missing file gives an empty catalogue and no checksum. A damaged one is an error, because
+/// recovery would otherwise truncate acknowledged records.
 fn read_catalogue(
     disk: &dyn Disk,
     path: &Path,

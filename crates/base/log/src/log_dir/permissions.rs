@@ -1,7 +1,8 @@
 //! Keeps other local users from reading the records in a log directory.
 //!
-//! The journal and the directories of partitions are private from their creation. Earlier releases left their permissions to the umask,
-//! so each start corrects them. The log directory itself keeps its permissions, because clients read the CA's certificate below it.
+//! The journal and the directories of partitions are private from their creation. Earlier releases
+//! left their permissions to the umask, so each start corrects them. The log directory itself keeps
+//! its permissions, because clients read the CA's certificate below it.
 
 use std::path::Path;
 

@@ -1,8 +1,9 @@
 //! Rebuilds a missing catalogue from the partition directories.
 //!
-//! Without its entry, recovery would consider nothing of a partition durable, and truncate it at the first gap. So every valid batch
-//! that is there counts as durable. Recovery then reads all batches that the journal does not cover, and builds everything else from
-//! them. The log start comes from the name of the `.start` file or of the first segment.
+//! Without its entry, recovery would consider nothing of a partition durable, and truncate it at
+//! the first gap. So every valid batch that is there counts as durable. Recovery then reads all
+//! batches that the journal does not cover, and builds everything else from them. The log start
+//! comes from the name of the `.start` file or of the first segment.
 
 use std::path::Path;
 
@@ -20,7 +21,10 @@ use crate::walk::HeaderWalk;
 /// Largest `partition.metadata` that is read.
 const METADATA_BYTES_MAX: u64 = 1024;
 
-/// Rebuilds a lost catalogue, the file with every partition's state. Derives each partition's log start, recovery point and durable end from its segments, and merges them into `catalogue`, which has what the replay of the journal found. Then syncs the file system, because those records now count as durable.
+/// Rebuilds a lost catalogue, the file with every partition's state. Derives each partition's log
+/// start, recovery point and durable end from its segments, and merges them into `catalogue`, which
+/// has what the replay of the journal found. Then syncs the file system, because those records now
+/// count as durable.
 pub(super) fn rebuild_catalogue(
     disk: &dyn Disk,
     path: &Path,
@@ -67,7 +71,9 @@ pub(super) fn rebuild_catalogue(
     Ok(())
 }
 
-/// Derives a partition's checkpoint offsets from its files alone. Every valid batch counts as durable, and the recovery point is the first segment, so that recovery checks all batches. `None` if it has no segment.
+/// Derives a partition's checkpoint offsets from its files alone. Every valid batch counts as
+/// durable, and the recovery point is the first segment, so that recovery checks all batches.
+/// `None` if it has no segment.
 fn offsets_from_files(disk: &dyn Disk, dir: &Path) -> Result<Option<CheckpointOffsets>, LogError> {
     let entries = disk
         .read_dir(dir)
@@ -89,7 +95,8 @@ fn offsets_from_files(disk: &dyn Disk, dir: &Path) -> Result<Option<CheckpointOf
     }))
 }
 
-/// The offset after the last valid batch of a segment. Verifies the whole file, and looks past damage in its middle.
+/// The offset after the last valid batch of a segment. Verifies the whole file, and looks past
+/// damage in its middle.
 fn find_valid_end(file: &dyn File, path: &Path, base_offset: Offset) -> Result<Offset, LogError> {
     let to_error = |error| LogError::io(path, "read", error);
     let size = u32::try_from(file.len().map_err(to_error)?).unwrap_or(u32::MAX);

@@ -14,7 +14,9 @@ use crate::error::LogError;
 use crate::names;
 
 impl LogDir {
-    /// Takes a partition out of the log directory, so that the replica can be copied anew from its leader. The old files stay under another name until [`LogDir::delete_replaced`] lets them go.
+    /// Takes a partition out of the log directory, so that the replica can be copied anew from its
+    /// leader. The old files stay under another name until [`LogDir::delete_replaced`] lets them
+    /// go.
     pub fn replace_partition(
         &self,
         topic: &str,
@@ -22,13 +24,16 @@ impl LogDir {
         partition: i32,
     ) -> Result<(), LogError> {
         if let Some(log) = self.log(topic_id, partition) {
-            // The write-ahead journal is about to void the records that only it has made durable. If the sync fails, the older records are still worth keeping.
+            // The write-ahead journal is about to void the records that only it has made durable.
+            // If the sync fails, the older records are still worth keeping.
             let _ = log.sync();
         }
         self.remove_partitions(topic, topic_id, &[partition], Disposal::KeepUntilReplaced)
     }
 
-    /// Renames the directory of a replica that is about to be copied anew, and returns the new path. The name has the topic id and partition, so that the next start knows what it belongs to.
+    /// Renames the directory of a replica that is about to be copied anew, and returns the new
+    /// path. The name has the topic id and partition, so that the next start knows what it belongs
+    /// to.
     pub(super) fn rename_as_replaced(
         &self,
         dir: &Path,
@@ -54,7 +59,9 @@ impl LogDir {
         Ok(new_dir)
     }
 
-    /// Queues for removal the old files of replicas that were copied anew, if `is_obsolete` returns true for their topic id and partition. Returns whether there were any. [`LogDir::remove_deleted_files`] has to follow.
+    /// Queues for removal the old files of replicas that were copied anew, if `is_obsolete` returns
+    /// true for their topic id and partition. Returns whether there were any.
+    /// [`LogDir::remove_deleted_files`] has to follow.
     pub fn delete_replaced(&self, is_obsolete: impl Fn(Uuid, i32) -> bool) -> bool {
         let mut replaced = self.deleted.replaced.lock();
         let count_before = replaced.len();

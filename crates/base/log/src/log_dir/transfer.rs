@@ -1,11 +1,12 @@
 //! Copies a partition to another log directory while it is in use.
 //!
-//! The copy grows in a directory that is named like a deleted partition, so the next start removes what a crash
-//! leaves of it. A [`Segment`] only ever grows: truncation and compaction make a new one. So what was copied
-//! stays valid as long as the log has the same segment. At the end the log is closed, and the rest is copied.
+//! The copy grows in a directory that is named like a deleted partition, so the next start removes
+//! what a crash leaves of it. A [`Segment`] only ever grows: truncation and compaction make a new
+//! one. So what was copied stays valid as long as the log has the same segment. At the end the log
+//! is closed, and the rest is copied.
 //!
-//! The source is never deleted here. After [`PartitionTransfer::finish`] both directories have the whole partition, and
-//! the metadata says which one counts.
+//! The source is never deleted here. After [`PartitionTransfer::finish`] both directories have the
+//! whole partition, and the metadata says which one counts.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -42,7 +43,8 @@ pub struct TransferProgress {
     pub copied_end: AtomicI64,
 }
 
-/// An unfinished copy of a partition. If it is dropped, [`LogDir::remove_deleted_files`] removes its files.
+/// An unfinished copy of a partition. If it is dropped, [`LogDir::remove_deleted_files`] removes
+/// its files.
 #[derive(Debug)]
 pub struct PartitionTransfer<'a> {
     target: &'a LogDir,
@@ -54,7 +56,9 @@ pub struct PartitionTransfer<'a> {
 }
 
 impl<'a> PartitionTransfer<'a> {
-    /// Begins moving a partition to the log directory `target`, by creating an empty staging directory there. It is named like a deleted partition, so that the next start removes what a crash leaves of it.
+    /// Begins moving a partition to the log directory `target`, by creating an empty staging
+    /// directory there. It is named like a deleted partition, so that the next start removes what a
+    /// crash leaves of it.
     pub fn begin(
         target: &'a LogDir,
         topic: &'a str,
@@ -80,7 +84,9 @@ impl<'a> PartitionTransfer<'a> {
         })
     }
 
-    /// Copies what the log has now to the target log directory, while the log stays in use. Returns the number of bytes that are still to copy because the log has grown meanwhile, or [`LogError::Closed`] if `throttle` stops the copy.
+    /// Copies what the log has now to the target log directory, while the log stays in use. Returns
+    /// the number of bytes that are still to copy because the log has grown meanwhile, or
+    /// [`LogError::Closed`] if `throttle` stops the copy.
     pub fn catch_up(
         &mut self,
         log: &Log,
@@ -108,7 +114,8 @@ impl<'a> PartitionTransfer<'a> {
         Ok(log.segments.load().iter().map(missing_bytes).sum())
     }
 
-    /// Copies the part of a segment that the target log directory does not have yet, and its index files once they are final.
+    /// Copies the part of a segment that the target log directory does not have yet, and its index
+    /// files once they are final.
     fn copy_segment(
         &mut self,
         log: &Log,
@@ -127,7 +134,8 @@ impl<'a> PartitionTransfer<'a> {
             .fetch_add(copied_len, Ordering::Relaxed);
 
         if copied_len < segment_len {
-            // Listed before the copy begins, so that a partial file is removed if the segment goes away.
+            // Listed before the copy begins, so that a partial file is removed if the segment goes
+            // away.
             self.copied_files
                 .insert(name.clone(), (Arc::downgrade(segment), copied_len));
             self.copy_file(
@@ -136,7 +144,8 @@ impl<'a> PartitionTransfer<'a> {
                 copied_len,
                 segment_len,
                 |bytes| {
-                    // A log that is closed as idle gets new segments, which would all be copied again.
+                    // A log that is closed as idle gets new segments, which would all be copied
+                    // again.
                     log.touch();
                     progress.bytes_copied.fetch_add(bytes, Ordering::Relaxed);
                     throttle.continue_after(bytes)
@@ -170,7 +179,9 @@ impl<'a> PartitionTransfer<'a> {
         Ok(())
     }
 
-    /// Completes the move of a partition to another log directory: closes the log, copies the rest, and durably makes the copy a partition of the target. Nobody may append to the log or open it again.
+    /// Completes the move of a partition to another log directory: closes the log, copies the rest,
+    /// and durably makes the copy a partition of the target. Nobody may append to the log or open
+    /// it again.
     pub fn finish(mut self, source: &LogDir, log: &Arc<Log>) -> Result<(), LogError> {
         let catalogue_entry = source.close_for_transfer(self.key, log)?;
         self.remove_outdated_copies(log)?;
@@ -180,7 +191,8 @@ impl<'a> PartitionTransfer<'a> {
             .map_err(|error| LogError::io(&log.dir, "list", error))?;
 
         for dir_entry in entries {
-            // The target builds its own index of keys. Copying it would keep the partition closed for longer.
+            // The target builds its own index of keys. Copying it would keep the partition closed
+            // for longer.
             if dir_entry.is_dir
                 || [names::DELETED, names::CLEANED, names::KEYS, ".tmp"]
                     .iter()
@@ -195,7 +207,8 @@ impl<'a> PartitionTransfer<'a> {
             let copied_len = self.copied_len_of(&dir_entry.name);
             let len = file.len().map_err(to_error)?;
 
-            // An empty file has to be created too. Only segments are append-only, so any other file is copied from its start.
+            // An empty file has to be created too. Only segments are append-only, so any other file
+            // is copied from its start.
             if copied_len != len || len == 0 {
                 let has_grown = copied_len < len && dir_entry.name.ends_with(names::LOG);
                 let start_position = if has_grown { copied_len } else { 0 };
@@ -207,7 +220,9 @@ impl<'a> PartitionTransfer<'a> {
         self.install(catalogue_entry)
     }
 
-    /// Makes the finished copy a partition of the target log directory: stores `entry` in its catalogue (the file with every partition's state), then renames the staging directory. After a failure, deletes the partition from the target again.
+    /// Makes the finished copy a partition of the target log directory: stores `entry` in its
+    /// catalogue (the file with every partition's state), then renames the staging directory. After
+    /// a failure, deletes the partition from the target again.
     fn install(&self, entry: CatalogueEntry) -> Result<(), LogError> {
         let target = self.target;
         let disk = &*self.target.env.disk;
@@ -223,7 +238,8 @@ impl<'a> PartitionTransfer<'a> {
             );
         }
 
-        // The partition may have been in this log directory before. The journal's records from that time must not be replayed.
+        // The partition may have been in this log directory before. The journal's records from that
+        // time must not be replayed.
         target.journal.forget_segments(&[self.key], Offset::MAX)?;
         target.forget_unwritten(&[self.key]);
         let next_sequence = target.journal.begin_replay_point();
@@ -253,7 +269,8 @@ impl<'a> PartitionTransfer<'a> {
         self.copied_files.get(name).map_or(0, |(_, len)| *len)
     }
 
-    /// Removes the copied files of segments that retention, truncation or compaction has since taken from the log.
+    /// Removes the copied files of segments that retention, truncation or compaction has since
+    /// taken from the log.
     fn remove_outdated_copies(&mut self, log: &Log) -> Result<(), LogError> {
         for (name, (segment, len)) in std::mem::take(&mut self.copied_files) {
             if segment
@@ -268,7 +285,10 @@ impl<'a> PartitionTransfer<'a> {
         Ok(())
     }
 
-    /// Makes the file `name` in the staging directory a durable copy of the first `end_position` bytes of `source`. The bytes before `position` are already copied. Syncs now and then, so that other syncs on the disk never wait for much. Calls `continue_after` after each step, and fails with [`LogError::Closed`] if that returns false.
+    /// Makes the file `name` in the staging directory a durable copy of the first `end_position`
+    /// bytes of `source`. The bytes before `position` are already copied. Syncs now and then, so
+    /// that other syncs on the disk never wait for much. Calls `continue_after` after each step,
+    /// and fails with [`LogError::Closed`] if that returns false.
     fn copy_file(
         &self,
         source: &(dyn File + 'static),
@@ -346,7 +366,8 @@ fn open_index(log: &Log, segment: &Segment, extension: &str) -> Option<(Arc<dyn 
 }
 
 impl LogDir {
-    /// Closes a log that is moving to another log directory, or waits for the thread that closes it. Returns its stored state. Fails unless it was closed cleanly.
+    /// Closes a log that is moving to another log directory, or waits for the thread that closes
+    /// it. Returns its stored state. Fails unless it was closed cleanly.
     fn close_for_transfer(
         &self,
         key: TopicIdPartition,

@@ -10,7 +10,8 @@ use crate::catalogue::TopicIdPartition;
 use crate::error::LogError;
 
 impl LogDir {
-    /// Makes sure that all records of the partition are in its segments. If the disk was full at startup, some may still be only in the write-ahead journal. Fails if they still do not fit.
+    /// Makes sure that all records of the partition are in its segments. If the disk was full at
+    /// startup, some may still be only in the write-ahead journal. Fails if they still do not fit.
     pub(super) fn ensure_replayed(&self, key: TopicIdPartition) -> Result<(), LogError> {
         let mut unwritten = self.unwritten.lock();
         if !unwritten.partitions.contains(&key) {
@@ -28,7 +29,8 @@ impl LogDir {
         }
     }
 
-    /// Copies into the segments the records that a full disk kept the start from replaying, as many as fit. Returns true if the journal is no longer needed for any.
+    /// Copies into the segments the records that a full disk kept the start from replaying, as many
+    /// as fit. Returns true if the journal is no longer needed for any.
     pub(super) fn retry_replay(&self) -> Result<bool, LogError> {
         let mut unwritten = self.unwritten.lock();
         self.copy_from_journal(&mut unwritten)?;
@@ -43,7 +45,9 @@ impl LogDir {
             .retain(|key| !keys.contains(key));
     }
 
-    /// Replays the write-ahead journal for the partitions whose records did not fit on the disk at startup, and removes from the set those that fit now. Does nothing unless the disk has more free space than after the last failed attempt.
+    /// Replays the write-ahead journal for the partitions whose records did not fit on the disk at
+    /// startup, and removes from the set those that fit now. Does nothing unless the disk has more
+    /// free space than after the last failed attempt.
     fn copy_from_journal(&self, unwritten: &mut UnwrittenPartitions) -> Result<(), LogError> {
         let free_bytes = || {
             self.env

@@ -1,7 +1,9 @@
-//! The file `high-watermarks`: how far each replicated partition was known to be committed, and in which run of the node.
+//! The file `high-watermarks`: how far each replicated partition was known to be committed, and in
+//! which run of the node.
 //!
-//! The log does not know what the offsets mean. It stores them, so that they outlive the process. The file is replaced as a whole. An
-//! outdated file is harmless, because its offsets are only lower, and a damaged one is treated as empty.
+//! The log does not know what the offsets mean. It stores them, so that they outlive the process.
+//! The file is replaced as a whole. An outdated file is harmless, because its offsets are only
+//! lower, and a damaged one is treated as empty.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,7 +34,8 @@ pub struct HighWatermarks {
 }
 
 impl HighWatermarks {
-    /// Reads the saved high watermarks of a log directory, which need not be open. A missing or damaged file counts as empty, because the leaders tell the high watermarks again.
+    /// Reads the saved high watermarks of a log directory, which need not be open. A missing or
+    /// damaged file counts as empty, because the leaders tell the high watermarks again.
     #[must_use]
     pub fn read(disk: &dyn Disk, dir: &Path) -> HighWatermarks {
         let path = dir.join(WATERMARKS_FILE);
@@ -45,7 +48,8 @@ impl HighWatermarks {
         })
     }
 
-    /// Encodes the `high-watermarks` file: a magic number, the broker epoch or -1, the offset of each partition, and a checksum.
+    /// Encodes the `high-watermarks` file: a magic number, the broker epoch or -1, the offset of
+    /// each partition, and a checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &self.broker_epoch.unwrap_or(-1).to_be_bytes()].concat();

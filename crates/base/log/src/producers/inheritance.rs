@@ -1,9 +1,10 @@
-//! Passes the producers of deleted records from a leader to a follower that begins at the leader's log start.
+//! Passes the producers of deleted records from a leader to a follower that begins at the leader's
+//! log start.
 //!
 //! The follower never sees those batches. As a later leader, it would store a repeated one again.
 //!
-//! The state travels as the only record of a batch that ends just before the log start. A follower that does not expect it skips
-//! it, like any batch that it has already.
+//! The state travels as the only record of a batch that ends just before the log start. A follower
+//! that does not expect it skips it, like any batch that it has already.
 
 use bytes::Bytes;
 use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
@@ -17,14 +18,19 @@ use crate::{files, names};
 const PRODUCERS_MAX: usize = 2 * super::IDEMPOTENCY_KEYS_MAX;
 
 impl Log {
-    /// Encodes the state of the producers with remembered batches below the offset `start` as one record batch, for a follower's [`Log::inherit_producers`]. A follower that begins there never sees those batches, and as a later leader would not recognize their retries. `None` if there are none.
+    /// Encodes the state of the producers with remembered batches below the offset `start` as one
+    /// record batch, for a follower's [`Log::inherit_producers`]. A follower that begins there
+    /// never sees those batches, and as a later leader would not recognize their retries. `None` if
+    /// there are none.
     #[must_use]
     pub fn encode_producers_below(&self, start: Offset) -> Option<Bytes> {
         let mut producers = self.writer.lock().producers.copy_below(start);
         if producers.is_empty() {
             return None;
         }
-        // The era rises when a mirror of another cluster is promoted, which invalidates producer ids. Pass on the era at `start`, not the current one, so that the follower notices that change when it copies the records after it.
+        // The era rises when a mirror of another cluster is promoted, which invalidates producer
+        // ids. Pass on the era at `start`, not the current one, so that the follower notices that
+        // change when it copies the records after it.
         if let Some(epoch) = self.epoch_for_offset(start) {
             producers.era = epoch.era();
         }
@@ -36,7 +42,9 @@ impl Log {
             .ok()
     }
 
-    /// Adopts the producer state that the leader sent for the records before the log start ([`Log::encode_producers_below`]), and saves it as a snapshot. Does nothing unless the log has neither records nor producers, and `batches` hold such a state.
+    /// Adopts the producer state that the leader sent for the records before the log start
+    /// ([`Log::encode_producers_below`]), and saves it as a snapshot. Does nothing unless the log
+    /// has neither records nor producers, and `batches` hold such a state.
     pub fn inherit_producers(&self, batches: &[u8]) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
@@ -62,7 +70,8 @@ impl Log {
     }
 }
 
-/// Extracts the producer snapshot from the result of [`Log::encode_producers_below`]. `None` unless the first batch ends exactly at `start`.
+/// Extracts the producer snapshot from the result of [`Log::encode_producers_below`]. `None` unless
+/// the first batch ends exactly at `start`.
 fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
     let batch = Batch::parse(batches)
         .ok()
@@ -71,7 +80,9 @@ fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
 }
 
 impl ProducerStates {
-    /// Copies the state of the newest producers, limited to their batches below the offset `start`, for a follower whose log begins there. Leaves out transactions, because the follower learns of those from the records that it copies.
+    /// Copies the state of the newest producers, limited to their batches below the offset `start`,
+    /// for a follower whose log begins there. Leaves out transactions, because the follower learns
+    /// of those from the records that it copies.
     fn copy_below(&self, start: Offset) -> ProducerStates {
         let mut retained = Vec::new();
         for (id, producer) in &self.by_id {

@@ -1,10 +1,11 @@
 //! The rules for transactional batches and for the markers that end a transaction.
 //!
 //! Nobody would end a transaction that the transaction coordinator does not know about, and readers
-//! would wait for its end forever. So the first batch of a transaction needs a [`VerificationGuard`]:
-//! the leader gets one, asks the coordinator whether the partition belongs to the transaction, and
-//! appends the batch with it. A marker that is written in between ends the transaction that the
-//! coordinator answered for. It makes the verification void, and the leader has to ask again.
+//! would wait for its end forever. So the first batch of a transaction needs a
+//! [`VerificationGuard`]: the leader gets one, asks the coordinator whether the partition belongs
+//! to the transaction, and appends the batch with it. A marker that is written in between ends the
+//! transaction that the coordinator answered for. It makes the verification void, and the leader
+//! has to ask again.
 
 use std::sync::atomic::Ordering;
 
@@ -38,7 +39,9 @@ impl ProducerState {
         }
     }
 
-    /// Applies a transaction marker to its producer, and returns the transaction that it ends, if one was open. `marker` is `None` if compaction has emptied the batch, which then does not count as an abort.
+    /// Applies a transaction marker to its producer, and returns the transaction that it ends, if
+    /// one was open. `marker` is `None` if compaction has emptied the batch, which then does not
+    /// count as an abort.
     pub(super) fn end_transaction(
         &mut self,
         header: &BatchHeader,
@@ -63,13 +66,16 @@ impl ProducerState {
 }
 
 impl ProducerStates {
-    /// Invalidates all earlier verifications. To be called when the table was rebuilt, because it may lack markers that were written in
-    /// the meantime.
+    /// Invalidates all earlier verifications. To be called when the table was rebuilt, because it
+    /// may lack markers that were written in the meantime.
     pub(crate) fn invalidate_verifications(&mut self) {
         self.rebuilt_tick = advance_marker_clock();
     }
 
-    /// Begins the verification of a transaction with its coordinator (KIP-890), and returns a guard for the first append, which a marker in between invalidates. `None` if the transaction is already open here. Fails if the epoch is fenced, or a transaction of an earlier epoch is still open.
+    /// Begins the verification of a transaction with its coordinator (KIP-890), and returns a guard
+    /// for the first append, which a marker in between invalidates. `None` if the transaction is
+    /// already open here. Fails if the epoch is fenced, or a transaction of an earlier epoch is
+    /// still open.
     pub(crate) fn start_verification(
         &self,
         producer_id: ProducerId,
@@ -91,7 +97,9 @@ impl ProducerStates {
         }))
     }
 
-    /// Checks whether a data batch fits the transaction of its producer. An open transaction accepts only transactional batches of its epoch. A new one needs a verification by the coordinator that no marker has invalidated since.
+    /// Checks whether a data batch fits the transaction of its producer. An open transaction
+    /// accepts only transactional batches of its epoch. A new one needs a verification by the
+    /// coordinator that no marker has invalidated since.
     pub(super) fn check_transaction(
         &self,
         producer: Option<&ProducerState>,
@@ -120,7 +128,9 @@ impl ProducerStates {
         }
     }
 
-    /// Checks whether a transactional batch of this producer could be appended now: its transaction is already open here, or it has a `verification` by the coordinator that no marker has invalidated since.
+    /// Checks whether a transactional batch of this producer could be appended now: its transaction
+    /// is already open here, or it has a `verification` by the coordinator that no marker has
+    /// invalidated since.
     pub(crate) fn check_can_append(
         &self,
         producer_id: ProducerId,
@@ -139,7 +149,9 @@ impl ProducerStates {
         }
     }
 
-    /// Whether the coordinator's verification of a transaction is outdated: a marker of the producer was written, or the producer state was rebuilt, after it was issued. The ticks come from one counter that all logs share.
+    /// Whether the coordinator's verification of a transaction is outdated: a marker of the
+    /// producer was written, or the producer state was rebuilt, after it was issued. The ticks come
+    /// from one counter that all logs share.
     fn is_verification_stale(
         &self,
         producer: Option<&ProducerState>,
@@ -149,7 +161,8 @@ impl ProducerStates {
         issued_tick < last_marker_tick.max(self.rebuilt_tick)
     }
 
-    /// Checks a transaction marker against the producer's epoch and the coordinator's epoch, and recognizes a repeated one. `transaction_version` is that of the transaction protocol.
+    /// Checks a transaction marker against the producer's epoch and the coordinator's epoch, and
+    /// recognizes a repeated one. `transaction_version` is that of the transaction protocol.
     pub(crate) fn check_marker(
         &self,
         header: &BatchHeader,
@@ -167,8 +180,8 @@ impl ProducerStates {
         producer.check_epoch(producer_id, epoch)?;
 
         if transaction_version >= EPOCH_BUMP_VERSION && epoch == current_epoch {
-            // From this version on, each end raises the epoch. So a marker with the current epoch repeats the one that ended the
-            // previous transaction.
+            // From this version on, each end raises the epoch. So a marker with the current epoch
+            // repeats the one that ended the previous transaction.
             return match producer.txn_start {
                 None => Ok(SequenceCheck::DuplicateMarker),
                 Some(_) => Err(AppendError::ProducerFenced {

@@ -29,7 +29,9 @@ use crate::segment::Segment;
 use crate::throttle::Unthrottled;
 
 impl LogRecovery<'_> {
-    /// Loads the partition's list of damaged (quarantined) ranges. If the file is damaged itself, or is missing although the log is known to have damage, schedules a check of all records to rebuild it.
+    /// Loads the partition's list of damaged (quarantined) ranges. If the file is damaged itself,
+    /// or is missing although the log is known to have damage, schedules a check of all records to
+    /// rebuild it.
     pub(super) fn load_quarantine(&mut self, dir_entries: &[DirEntry]) -> Result<(), LogError> {
         if !dir_entries
             .iter()
@@ -37,7 +39,8 @@ impl LogRecovery<'_> {
         {
             if self.expects_quarantine {
                 self.ensure_not_fenced()?;
-                // Somebody has removed the file, or its last range was dropped since the catalogue was written.
+                // Somebody has removed the file, or its last range was dropped since the catalogue
+                // was written.
                 tracing::warn!(
                     log = %self.dir.display(),
                     "the list of damaged records is gone; all records are checked again"
@@ -59,7 +62,9 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Recovers one segment, and returns it with its open file. If its durable records are damaged, quarantines all damaged ranges and reads the segment again without them. Durable offsets that are missing at its end are quarantined too.
+    /// Recovers one segment, and returns it with its open file. If its durable records are damaged,
+    /// quarantines all damaged ranges and reads the segment again without them. Durable offsets
+    /// that are missing at its end are quarantined too.
     pub(super) fn recover_segment(
         &mut self,
         segment_file: &SegmentFile,
@@ -99,7 +104,10 @@ impl LogRecovery<'_> {
         Ok((segment, file))
     }
 
-    /// Handles segments that are missing at the start of the log. The log start is persisted before a segment is deleted, so a log that begins after it has lost segments. If their records were durable, the range is quarantined as damage. Otherwise a crash took them, and the later segments are discarded too.
+    /// Handles segments that are missing at the start of the log. The log start is persisted before
+    /// a segment is deleted, so a log that begins after it has lost segments. If their records were
+    /// durable, the range is quarantined as damage. Otherwise a crash took them, and the later
+    /// segments are discarded too.
     pub(super) fn handle_missing_head(
         &mut self,
         segment_files: &mut Vec<SegmentFile>,
@@ -111,7 +119,8 @@ impl LogRecovery<'_> {
         else {
             return Ok(());
         };
-        // Without a journal, the log start is not stored, so nothing is known to be missing. Or the loss is already quarantined.
+        // Without a journal, the log start is not stored, so nothing is known to be missing. Or the
+        // loss is already quarantined.
         if self.journal.is_none() || self.quarantine.range_at(log_start).is_some() {
             return Ok(());
         }
@@ -135,7 +144,9 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Checks a segment that does not begin at `expected_offset`, where the previous one ended. A crash can cause this if the missing records were not durable. Otherwise it is damage, and an error.
+    /// Checks a segment that does not begin at `expected_offset`, where the previous one ended. A
+    /// crash can cause this if the missing records were not durable. Otherwise it is damage, and an
+    /// error.
     pub(super) fn check_gap(
         &self,
         segment: &SegmentFile,
@@ -166,7 +177,8 @@ impl LogRecovery<'_> {
 
     /// No durable batch extends beyond this offset.
     pub(super) fn durable_end_bound(&self) -> Offset {
-        // A log that is opened on its own, without the stored offsets from a log directory, may end anywhere.
+        // A log that is opened on its own, without the stored offsets from a log directory, may end
+        // anywhere.
         let is_unknown = self.is_clean && self.durable_end == Offset::ZERO;
         if is_unknown {
             Offset::MAX
@@ -175,7 +187,9 @@ impl LogRecovery<'_> {
         }
     }
 
-    /// Verifies every batch of a segment during recovery, and quarantines the damage that begins below `retained_end`, so that it is skipped and not truncated. The records before that offset stay in the log, and so do the valid batches after a range that extends past it.
+    /// Verifies every batch of a segment during recovery, and quarantines the damage that begins
+    /// below `retained_end`, so that it is skipped and not truncated. The records before that
+    /// offset stay in the log, and so do the valid batches after a range that extends past it.
     fn quarantine_segment_damage(
         &mut self,
         segment_file: &SegmentFile,
@@ -224,7 +238,8 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Verifies the segment at `path`, which recovery had loaded without a check, and quarantines its damage. Returns whether there is new damage, which readers now skip.
+    /// Verifies the segment at `path`, which recovery had loaded without a check, and quarantines
+    /// its damage. Returns whether there is new damage, which readers now skip.
     pub(super) fn quarantine_new_damage(
         &mut self,
         segments: &[Arc<Segment>],
@@ -253,7 +268,8 @@ impl LogRecovery<'_> {
         Ok(!self.new_damage.is_empty())
     }
 
-    /// Quarantines the offsets `start_offset..end_offset`, whose records are missing at `position` of a segment. The range has no bytes.
+    /// Quarantines the offsets `start_offset..end_offset`, whose records are missing at `position`
+    /// of a segment. The range has no bytes.
     fn quarantine_missing_records(
         &mut self,
         base_offset: Offset,
@@ -280,7 +296,8 @@ impl LogRecovery<'_> {
             .extend(self.quarantine.add(&damage).cloned());
     }
 
-    /// Finishes the list of damaged (quarantined) ranges after recovery: drops the ranges whose records are no longer in the log, logs the new ones, and saves the list if it has changed.
+    /// Finishes the list of damaged (quarantined) ranges after recovery: drops the ranges whose
+    /// records are no longer in the log, logs the new ones, and saves the list if it has changed.
     pub(super) fn save_quarantine(
         &mut self,
         segments: &[Arc<Segment>],
@@ -311,7 +328,8 @@ impl LogRecovery<'_> {
 }
 
 impl Log {
-    /// Verifies the whole log to rebuild its list of damaged (quarantined) ranges, which was lost. Writes the list even if no damage is found, which removes a damaged file.
+    /// Verifies the whole log to rebuild its list of damaged (quarantined) ranges, which was lost.
+    /// Writes the list even if no damage is found, which removes a damaged file.
     pub(super) fn rebuild_quarantine(&self) -> Result<(), LogError> {
         match self.scrub(&Unthrottled) {
             Ok(_) | Err(ScrubError::Stopped) => {}

@@ -26,7 +26,9 @@ use crate::rescan::for_each_header;
 use crate::segment::{Segment, SegmentCache};
 
 impl LogRecovery<'_> {
-    /// Restores the leader epoch cache of a log. Uses the list stored in the log directory's catalogue, or else Kafka's `leader-epoch-checkpoint` file from older versions if the batches agree with it. After an unclean shutdown, reads the newer epochs from the batch headers.
+    /// Restores the leader epoch cache of a log. Uses the list stored in the log directory's
+    /// catalogue, or else Kafka's `leader-epoch-checkpoint` file from older versions if the batches
+    /// agree with it. After an unclean shutdown, reads the newer epochs from the batch headers.
     pub(super) fn load_epochs(
         &mut self,
         dir_entries: &[DirEntry],
@@ -76,7 +78,10 @@ impl LogRecovery<'_> {
         Ok(epochs)
     }
 
-    /// Whether the epochs from Kafka's checkpoint file, which has no checksum, match the log. Compares them with the batches on both sides of each epoch's start, and at both ends of `offsets`. Epochs rise with offsets, so all other batches then match too. Unreadable batches are ignored.
+    /// Whether the epochs from Kafka's checkpoint file, which has no checksum, match the log.
+    /// Compares them with the batches on both sides of each epoch's start, and at both ends of
+    /// `offsets`. Epochs rise with offsets, so all other batches then match too. Unreadable batches
+    /// are ignored.
     fn epochs_match_batches(
         &self,
         file_epochs: &LeaderEpochCache,
@@ -108,7 +113,10 @@ impl LogRecovery<'_> {
             })
     }
 
-    /// Completes the `stored` leader epochs of a log that was not closed cleanly, from the batch headers after the offset up to which they are valid. If the last batch before the recovery point has the latest stored epoch, no epoch began in between, and those headers need not be read.
+    /// Completes the `stored` leader epochs of a log that was not closed cleanly, from the batch
+    /// headers after the offset up to which they are valid. If the last batch before the recovery
+    /// point has the latest stored epoch, no epoch began in between, and those headers need not be
+    /// read.
     fn extend_stored_epochs(
         &self,
         stored: LeaderEpochCache,
@@ -138,7 +146,10 @@ impl LogRecovery<'_> {
         )
     }
 
-    /// Restores the leader epochs of a log that was not closed cleanly and may have Kafka's checkpoint file. The file can be newer than the recovery point, or describe records that were truncated since. It is trusted as a whole if all batches after the part that is certain agree with it. Otherwise those batches give the later epochs.
+    /// Restores the leader epochs of a log that was not closed cleanly and may have Kafka's
+    /// checkpoint file. The file can be newer than the recovery point, or describe records that
+    /// were truncated since. It is trusted as a whole if all batches after the part that is certain
+    /// agree with it. Otherwise those batches give the later epochs.
     fn recover_epochs_with_file(
         &self,
         file_epochs: Option<LeaderEpochCache>,
@@ -176,7 +187,8 @@ impl LogRecovery<'_> {
         Ok(epochs)
     }
 
-    /// Calls `visit` with the leader epoch and base offset of every batch that ends at or after the offset `from`, unless its epoch is unknown.
+    /// Calls `visit` with the leader epoch and base offset of every batch that ends at or after the
+    /// offset `from`, unless its epoch is unknown.
     fn for_each_epoch(
         &self,
         segments: &[Arc<Segment>],

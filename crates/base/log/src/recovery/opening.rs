@@ -92,7 +92,8 @@ impl LogRecovery<'_> {
         files::remove(self.disk(), path)
     }
 
-    /// Checks the topic id in the partition's `partition.metadata`, or writes that file if it is missing. Returns true if the file may not be durable.
+    /// Checks the topic id in the partition's `partition.metadata`, or writes that file if it is
+    /// missing. Returns true if the file may not be durable.
     pub(super) fn check_metadata(&mut self, topic_id: Uuid) -> Result<bool, LogError> {
         let path = self.dir.join(names::PARTITION_METADATA);
         if self.disk().exists(&path) {
@@ -134,7 +135,8 @@ impl LogRecovery<'_> {
         entries.map_err(|error| LogError::io(self.dir, "list", error))
     }
 
-    /// Removes files that interrupted deletions and replacements left behind. Also removes the `.torn` files, saved copies of truncated bytes, whose offsets are now below `log_start`.
+    /// Removes files that interrupted deletions and replacements left behind. Also removes the
+    /// `.torn` files, saved copies of truncated bytes, whose offsets are now below `log_start`.
     pub(super) fn remove_leftovers(
         &mut self,
         dir_entries: &[DirEntry],
@@ -154,7 +156,10 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Brings the `.start` file up to date, an empty file whose name records the log start. Removes those with other offsets, and creates the right one if the log starts after `first_base_offset`, that of its first segment. Returns whether the log start was set on purpose, so that other replicas may delete what lies below it.
+    /// Brings the `.start` file up to date, an empty file whose name records the log start. Removes
+    /// those with other offsets, and creates the right one if the log starts after
+    /// `first_base_offset`, that of its first segment. Returns whether the log start was set on
+    /// purpose, so that other replicas may delete what lies below it.
     pub(super) fn update_start_file(
         &mut self,
         entries: &[DirEntry],
@@ -166,7 +171,8 @@ impl LogRecovery<'_> {
             names::file_offsets(entries, names::START).partition(|offset| *offset == log_start);
         if matching.is_empty() && log_start > first_base_offset && !self.is_fenced() {
             match files::write(self.disk(), &path(log_start), &[]) {
-                // A lack of disk space or descriptors must not keep the log from opening. The next open tries again.
+                // A lack of disk space or descriptors must not keep the log from opening. The next
+                // open tries again.
                 Err(error) if error.is_transient() => return Ok(true),
                 result => result?,
             };
@@ -180,8 +186,8 @@ impl LogRecovery<'_> {
         Ok(log_start > first_base_offset || matching.len() + outdated.len() > 0)
     }
 
-    /// Whether the index files and snapshots for the records before `offset` can be trusted. After the recovery point, they may
-    /// describe lost records that others have replaced.
+    /// Whether the index files and snapshots for the records before `offset` can be trusted. After
+    /// the recovery point, they may describe lost records that others have replaced.
     pub(super) fn trusts_files_before(&self, offset: Offset) -> bool {
         self.is_clean || offset <= self.recovery_point
     }

@@ -41,7 +41,8 @@ pub(super) fn matches_clean_close(segment_files: &[SegmentFile], clean_close: Cl
 }
 
 impl LogRecovery<'_> {
-    /// Lists the `.log` files among the partition's directory entries, sorted by base offset. Fails if one is larger than a segment can be.
+    /// Lists the `.log` files among the partition's directory entries, sorted by base offset. Fails
+    /// if one is larger than a segment can be.
     pub(super) fn list_segment_files(
         &self,
         dir_entries: &[DirEntry],
@@ -77,10 +78,12 @@ impl LogRecovery<'_> {
         Ok(segment_files)
     }
 
-    /// Adds the producer snapshot at the recovery point to the next sync, if a segment begins there.
+    /// Adds the producer snapshot at the recovery point to the next sync, if a segment begins
+    /// there.
     ///
-    /// Recovery trusts this snapshot, although a killed process may not have synced it. After retention deletes the earlier segments,
-    /// only the snapshot holds the state of their producers.
+    /// Recovery trusts this snapshot, although a killed process may not have synced it. After
+    /// retention deletes the earlier segments, only the snapshot holds the state of their
+    /// producers.
     pub(super) fn queue_snapshot_sync(
         &mut self,
         segment_files: &[SegmentFile],
@@ -101,7 +104,9 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Makes sure that the next recovery finds and trusts the producer snapshot at `base_offset`, because the caller removes the segments before it. Syncs the file after an unclean shutdown, and durably records that offset as the recovery point.
+    /// Makes sure that the next recovery finds and trusts the producer snapshot at `base_offset`,
+    /// because the caller removes the segments before it. Syncs the file after an unclean shutdown,
+    /// and durably records that offset as the recovery point.
     fn make_snapshot_durable(
         &self,
         journal_handle: &JournalHandle,
@@ -132,7 +137,8 @@ impl LogRecovery<'_> {
         })
     }
 
-    /// Removes the segments before the log start, from the disk and from `segment_files`. Then handles segments that are missing after the log start.
+    /// Removes the segments before the log start, from the disk and from `segment_files`. Then
+    /// handles segments that are missing after the log start.
     pub(super) fn remove_segments_below_start(
         &mut self,
         segment_files: &mut Vec<SegmentFile>,
@@ -157,7 +163,8 @@ impl LogRecovery<'_> {
                 (self.journal, segment_files.get(first_retained))
         {
             self.make_snapshot_durable(journal_handle, first_segment.base_offset, log_start)?;
-            // Otherwise a replay of the write-ahead journal would create the removed segments again.
+            // Otherwise a replay of the write-ahead journal would create the removed segments
+            // again.
             journal_handle.forget_segments_below(first_segment.base_offset)?;
         }
 
@@ -194,7 +201,8 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Removes a segment that follows a torn write or a gap. Unless the topic is relaxed, its records are kept in a `.torn` file, in case they were acknowledged after all.
+    /// Removes a segment that follows a torn write or a gap. Unless the topic is relaxed, its
+    /// records are kept in a `.torn` file, in case they were acknowledged after all.
     pub(super) fn discard_segment(&mut self, segment: &SegmentFile) -> Result<(), LogError> {
         if segment.size > 0
             && let Some(copy_path) = self.torn_copy_path(segment.base_offset)
@@ -206,14 +214,17 @@ impl LogRecovery<'_> {
         self.remove_segment(segment.base_offset)
     }
 
-    /// The path at which to save the records from `first_offset` on, which are cut off as torn. `None` on a relaxed topic, which loses acknowledged records in any power cut.
+    /// The path at which to save the records from `first_offset` on, which are cut off as torn.
+    /// `None` on a relaxed topic, which loses acknowledged records in any power cut.
     pub(super) fn torn_copy_path(&self, first_offset: Offset) -> Option<PathBuf> {
         let saves_copy = self.durability == Durability::Fsync && !self.is_fenced();
         let extension = format!("{}{}", self.env.clock.wall_ms(), names::TORN);
         saves_copy.then(|| self.dir.join(names::segment_file(first_offset, &extension)))
     }
 
-    /// Loads the segments of a log. Those before the recovery point are trusted without being read. The others are verified, and after a torn write or a gap the rest is discarded. Returns the segments and the open file of the last one, which takes appends.
+    /// Loads the segments of a log. Those before the recovery point are trusted without being read.
+    /// The others are verified, and after a torn write or a gap the rest is discarded. Returns the
+    /// segments and the open file of the last one, which takes appends.
     pub(super) fn load_segments(
         &mut self,
         segment_files: Vec<SegmentFile>,
@@ -287,7 +298,8 @@ impl LogRecovery<'_> {
         }
     }
 
-    /// Appends a new, empty active segment after the last one, or at `log_start` if there is none. Returns all segments and the new file.
+    /// Appends a new, empty active segment after the last one, or at `log_start` if there is none.
+    /// Returns all segments and the new file.
     fn add_active_segment(
         &mut self,
         mut segments: Vec<Arc<Segment>>,

@@ -24,7 +24,9 @@ use crate::transactions::search::{read_txn_index_file, rebuild_aborted};
 use crate::transactions::state::TransactionState;
 
 impl LogRecovery<'_> {
-    /// Restores the state of producers and transactions: loads the newest valid producer snapshot and applies the batches after it. Removes the snapshots that are untrusted or invalid, and those that are neither used nor at the start of a segment.
+    /// Restores the state of producers and transactions: loads the newest valid producer snapshot
+    /// and applies the batches after it. Removes the snapshots that are untrusted or invalid, and
+    /// those that are neither used nor at the start of a segment.
     pub(super) fn load_producers(
         &mut self,
         segments: &[Arc<Segment>],
@@ -88,7 +90,10 @@ impl LogRecovery<'_> {
         Ok((producers, TransactionState::new(unstable, has_aborted)))
     }
 
-    /// Restores each segment's list of aborted transactions. Markers before `replay_start` come from the `.txnindex` files, which are read only where necessary. `replayed` has the transactions with later markers. Schedules missing or outdated files for the next sync. Returns whether the log may have any aborted transactions.
+    /// Restores each segment's list of aborted transactions. Markers before `replay_start` come
+    /// from the `.txnindex` files, which are read only where necessary. `replayed` has the
+    /// transactions with later markers. Schedules missing or outdated files for the next sync.
+    /// Returns whether the log may have any aborted transactions.
     fn load_txn_indexes(
         &mut self,
         entries: &[DirEntry],
@@ -114,8 +119,8 @@ impl LogRecovery<'_> {
 
             let path = segment.path_with_extension(names::TXN_INDEX);
             let relies_on_file = has_file && base_offset < replay_start;
-            // If the segment was larger, it was truncated since, perhaps by a version that does not know
-            // the file.
+            // If the segment was larger, it was truncated since, perhaps by a version that does not
+            // know the file.
             let file_entries = relies_on_file
                 .then(|| read_txn_index_file(self.disk(), &path))
                 .flatten();
@@ -145,7 +150,8 @@ impl LogRecovery<'_> {
                 self.remove_file(&path)?;
             }
 
-            // Without a file, the markers before the replay are unknown until a consumer needs them.
+            // Without a file, the markers before the replay are unknown until a consumer needs
+            // them.
             let unindexed_end =
                 Some(replay_start.min(end_offset)).filter(|end| !has_file && *end > base_offset);
             may_have_any |= !aborted.is_empty() || unindexed_end.is_some();
@@ -167,7 +173,9 @@ impl LogRecovery<'_> {
         Ok(may_have_any)
     }
 
-    /// Applies the batches from the offset `from` on to the producer and transaction state. Schedules missing snapshots at the start of each segment, because once the segments before it are deleted, only the snapshot preserves the state of their producers.
+    /// Applies the batches from the offset `from` on to the producer and transaction state.
+    /// Schedules missing snapshots at the start of each segment, because once the segments before
+    /// it are deleted, only the snapshot preserves the state of their producers.
     fn replay_and_snapshot(
         &mut self,
         segments: &[Arc<Segment>],

@@ -15,7 +15,8 @@ use crate::names;
 use crate::restart;
 
 impl LogRecovery<'_> {
-    /// If a crash interrupted a full truncation, which removes all records and restarts the log at another offset, finishes it. Returns that offset, or `None` if there was no such truncation.
+    /// If a crash interrupted a full truncation, which removes all records and restarts the log at
+    /// another offset, finishes it. Returns that offset, or `None` if there was no such truncation.
     pub(super) fn finish_restart(
         &mut self,
         entries: &[DirEntry],
@@ -36,7 +37,8 @@ impl LogRecovery<'_> {
         Ok(Some(start))
     }
 
-    /// Cleans up after an interrupted compaction: removes its incomplete `.cleaned` files, and lets each complete `.swap` file replace the old segments.
+    /// Cleans up after an interrupted compaction: removes its incomplete `.cleaned` files, and lets
+    /// each complete `.swap` file replace the old segments.
     pub(super) fn finish_swaps(&mut self, entries: &[DirEntry]) -> Result<(), LogError> {
         let mut swaps = Vec::new();
         for entry in entries {

@@ -33,7 +33,10 @@ pub(super) enum ReadAttempt {
 }
 
 impl LogRecovery<'_> {
-    /// Rebuilds a segment's indexes and end offset during recovery, and returns it with its open file. Reads only the headers of trusted batches that the index files do not cover, and verifies all later batches. An invalid batch after the durable end is a torn write, and is truncated. One before it is an error.
+    /// Rebuilds a segment's indexes and end offset during recovery, and returns it with its open
+    /// file. Reads only the headers of trusted batches that the index files do not cover, and
+    /// verifies all later batches. An invalid batch after the durable end is a torn write, and is
+    /// truncated. One before it is an error.
     pub(super) fn scan_segment(
         &mut self,
         segment_file: &SegmentFile,
@@ -164,9 +167,12 @@ impl LogRecovery<'_> {
         Ok((Arc::new(segment), file))
     }
 
-    /// Whether a valid batch can be the next one of a segment during recovery. If the leader's log is compacted, a follower's has gaps, which can look as if batches were lost.
+    /// Whether a valid batch can be the next one of a segment during recovery. If the leader's log
+    /// is compacted, a follower's has gaps, which can look as if batches were lost.
     ///
-    /// Below the durable end, a gap is plausible if a batch can still end exactly there, because the durable end is always the end of a batch. After it, only compacted topics may have gaps. In others, a follower gets the records again that are truncated here.
+    /// Below the durable end, a gap is plausible if a batch can still end exactly there, because
+    /// the durable end is always the end of a batch. After it, only compacted topics may have gaps.
+    /// In others, a follower gets the records again that are truncated here.
     fn can_be_next_batch(&self, segment: &Segment, header: &BatchHeader) -> bool {
         let base_offset = header.base_offset;
         let previous_end = segment.end().next_offset;
@@ -181,7 +187,9 @@ impl LogRecovery<'_> {
         is_plausible && header.last_offset() - segment.base_offset <= i64::from(i32::MAX)
     }
 
-    /// Loads a segment's index files for its batches before `trusted_end`, so that recovery need not read those. The files were overwritten as the segment grew, and a crash may have torn them. So they are used only if they match the stored checksum.
+    /// Loads a segment's index files for its batches before `trusted_end`, so that recovery need
+    /// not read those. The files were overwritten as the segment grew, and a crash may have torn
+    /// them. So they are used only if they match the stored checksum.
     fn resume_from_index_files(
         &mut self,
         segment: &Segment,

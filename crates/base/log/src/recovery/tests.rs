@@ -1,7 +1,7 @@
 //! No file beside the segments is believed over the log.
 //!
-//! Every file of every kind is harmed in every way, after a stop and after a kill. The log directory must then show what
-//! it shows without the harm ([`seen`]).
+//! Every file of every kind is harmed in every way, after a stop and after a kill. The log
+//! directory must then show what it shows without the harm ([`seen`]).
 
 mod folder;
 mod seen;
@@ -15,7 +15,8 @@ use env::sim::{CrashLoss, Sim};
 use self::folder::{DATA, End};
 use crate::{LogDir, LogDirError};
 
-/// The end of each kind's names, and the size of its entries. Files without a checksum get a flipped bit in every byte.
+/// The end of each kind's names, and the size of its entries. Files without a checksum get a
+/// flipped bit in every byte.
 const KINDS: [(&str, usize, Flips); 12] = [
     (".index", 8, Flips::Every),
     (".timeindex", 12, Flips::Every),

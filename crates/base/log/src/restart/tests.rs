@@ -256,7 +256,8 @@ fn first_batch_of(bench: &Bench, producer: records::ProducerId) -> bytes::Bytes 
         .unwrap()
 }
 
-/// Whether a follower that has copied from `start` on takes a producer's first batch for a duplicate.
+/// Whether a follower that has copied from `start` on takes a producer's first batch for a
+/// duplicate.
 fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> bool {
     let follower = Bench::new(config());
     follower.log.truncate_fully_and_start_at(start).unwrap();

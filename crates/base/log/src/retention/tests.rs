@@ -1,4 +1,5 @@
-//! Records without a time: their segment is as old as the last write to it. Also the roll that a compaction needs.
+//! Records without a time: their segment is as old as the last write to it. Also the roll that a
+//! compaction needs.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! What a segment knows about the times of its records.
 //!
-//! `.timeindex` has no checksum, so it only says where to look. An entry counts if the batch that it names has its
-//! timestamp. The last entry counts as the greatest timestamp if, in addition, no later batch is newer. That catches a file
-//! that was cut at the end of an entry. Timestamps mostly rise, so both checks mostly read a few headers.
+//! `.timeindex` has no checksum, so it only says where to look. An entry counts if the batch that
+//! it names has its timestamp. The last entry counts as the greatest timestamp if, in addition, no
+//! later batch is newer. That catches a file that was cut at the end of an entry. Timestamps mostly
+//! rise, so both checks mostly read a few headers.
 
 use env::{Disk, File};
 use parking_lot::Mutex;
@@ -13,7 +14,8 @@ use crate::error::LogError;
 use crate::index::{OffsetEntry, SegmentIndex, TimeEntry, to_relative_offset};
 use crate::walk::WalkError;
 
-/// The last entry of a time index, which claims that no batch of the segment is newer. [`Segment::confirms_time_entry`] checks it.
+/// The last entry of a time index, which claims that no batch of the segment is newer.
+/// [`Segment::confirms_time_entry`] checks it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastTimeEntry {
     entry: Option<TimeEntry>,
@@ -60,7 +62,9 @@ impl Segment {
             .map_err(|error| LogError::io(&self.path(), "read", error))
     }
 
-    /// The greatest timestamp of the segment, or `None` if no record has one. For a sealed segment, takes it from the time index once, and caches it. That file has no checksum, so if the batches contradict it, all of them are read.
+    /// The greatest timestamp of the segment, or `None` if no record has one. For a sealed segment,
+    /// takes it from the time index once, and caches it. That file has no checksum, so if the
+    /// batches contradict it, all of them are read.
     pub fn max_timestamp(
         &self,
         disk: &dyn Disk,
@@ -93,7 +97,8 @@ impl Segment {
                 .chain(max)
                 .max_by_key(|max| max.timestamp),
             Ok(max) => max,
-            // If the batches are damaged, trust the index. An error would keep the segment from ever expiring.
+            // If the batches are damaged, trust the index. An error would keep the segment from
+            // ever expiring.
             Err(LogError::Damaged { .. }) => indexed_max,
             Err(error) => return Err(error),
         };
@@ -101,7 +106,9 @@ impl Segment {
         Ok(max)
     }
 
-    /// Whether the batches confirm the last entry of the time index, which has no checksum: the batch that it names has its timestamp, and no later one is newer. Looks only at batches that begin before the offset `end`, in the first `size` bytes.
+    /// Whether the batches confirm the last entry of the time index, which has no checksum: the
+    /// batch that it names has its timestamp, and no later one is newer. Looks only at batches that
+    /// begin before the offset `end`, in the first `size` bytes.
     pub fn confirms_time_entry(
         &self,
         file: &dyn File,
@@ -125,8 +132,8 @@ impl Segment {
         Ok(is_found)
     }
 
-    /// Finds the greatest timestamp by reading all batches in the first `size` bytes. Verifies their checksums too, because a damaged
-    /// header can also be what contradicts the index.
+    /// Finds the greatest timestamp by reading all batches in the first `size` bytes. Verifies
+    /// their checksums too, because a damaged header can also be what contradicts the index.
     fn scan_max_timestamp(
         &self,
         file: &dyn File,
@@ -147,7 +154,9 @@ impl Segment {
         Ok(max)
     }
 
-    /// The offset at which a search for timestamps of at least `timestamp` can start. The time index has no checksum, so its entry is used only if the batch that it names agrees. Otherwise this is the segment's base offset.
+    /// The offset at which a search for timestamps of at least `timestamp` can start. The time
+    /// index has no checksum, so its entry is used only if the batch that it names agrees.
+    /// Otherwise this is the segment's base offset.
     pub fn search_start_for_timestamp(
         &self,
         disk: &dyn Disk,
@@ -181,7 +190,8 @@ impl Segment {
         self.find_header(disk, cache, offset, |_| true)
     }
 
-    /// The first header that passes `is_match` among the batches whose last offset is not below `from`.
+    /// The first header that passes `is_match` among the batches whose last offset is not below
+    /// `from`.
     pub fn find_header(
         &self,
         disk: &dyn Disk,
@@ -210,8 +220,8 @@ fn timestamp_of(header: &BatchHeader) -> Option<Timestamp> {
     Some(BatchSummary::from_header(header).max_timestamp).filter(|timestamp| timestamp.is_some())
 }
 
-/// Whether `offset` is anywhere in the batch. Some versions of Kafka put the offset of the newest record into the time index, and not
-/// the last one of its batch.
+/// Whether `offset` is anywhere in the batch. Some versions of Kafka put the offset of the newest
+/// record into the time index, and not the last one of its batch.
 fn contains_offset(header: &BatchHeader, offset: Offset) -> bool {
     (header.base_offset..header.next_offset()).contains(&offset)
 }

@@ -1,15 +1,17 @@
 //! The syncer's background thread, which keeps the journal short and ready.
 //!
-//! A disk serves a commit only after what it got before. So this thread writes in small pieces, and spreads them over the
-//! commits:
+//! A disk serves a commit only after what it got before. So this thread writes in small pieces, and
+//! spreads them over the commits:
 //!
-//! - Whenever the journal has grown by a piece, it syncs the fullest of the logs that were written meanwhile. If the bytes
-//!   are spread over so many logs that none is worth a sync, it syncs the whole file system every few megabytes.
+//! - Whenever the journal has grown by a piece, it syncs the fullest of the logs that were written
+//!   meanwhile. If the bytes are spread over so many logs that none is worth a sync, it syncs the
+//!   whole file system every few megabytes.
 //! - It fills the journal's files with zeros, a step at a time.
-//! - It makes a checkpoint when the journal has grown, so that its files can be reused. Little is left to sync by then.
+//! - It makes a checkpoint when the journal has grown, so that its files can be reused. Little is
+//!   left to sync by then.
 //!
-//! The three take turns, so none of them starves. If the thread cannot keep up, the committer makes a checkpoint itself, which
-//! limits what a restart has to read.
+//! The three take turns, so none of them starves. If the thread cannot keep up, the committer makes
+//! a checkpoint itself, which limits what a restart has to read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -23,11 +25,12 @@ use crate::log::Log;
 use crate::log_dir::LogDir;
 use crate::log_dir::close::{WRITE_BACK_BYTES_MIN, WRITE_BACK_LOGS_MAX};
 
-/// The growth of the journal after which one log is written back. Such a stretch of the journal is called a *piece*.
+/// The growth of the journal after which one log is written back. Such a stretch of the journal is
+/// called a *piece*.
 const WRITE_BACK_INTERVAL_BYTES: u64 = 256 << 10;
 
-/// A checkpoint is due when the journal holds `WRITE_BACK_INTERVAL_BYTES` for each open log, and `CHECKPOINT_CATALOGUE_FACTOR` times the size of the
-/// catalogue, within these bounds.
+/// A checkpoint is due when the journal holds `WRITE_BACK_INTERVAL_BYTES` for each open log, and
+/// `CHECKPOINT_CATALOGUE_FACTOR` times the size of the catalogue, within these bounds.
 const CHECKPOINT_AT_BYTES_MIN: u64 = 32 << 20;
 const CHECKPOINT_AT_BYTES_MAX: u64 = 192 << 20;
 const CHECKPOINT_CATALOGUE_FACTOR: u64 = 64;
@@ -35,9 +38,9 @@ const CHECKPOINT_CATALOGUE_FACTOR: u64 = 64;
 /// When the journal holds this much, nothing is committed until a checkpoint is done.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 
-/// The whole file system is synced after this many bytes that were spread too thinly for a write-back, or after
-/// `WRITE_BEHIND_BYTES_PER_LOG` for each open log if that is more. Syncing many logs more often would write a page and an inode again
-/// and again for a few bytes.
+/// The whole file system is synced after this many bytes that were spread too thinly for a
+/// write-back, or after `WRITE_BEHIND_BYTES_PER_LOG` for each open log if that is more. Syncing
+/// many logs more often would write a page and an inode again and again for a few bytes.
 const WRITE_BEHIND_BYTES: u64 = 4 << 20;
 const WRITE_BEHIND_BYTES_PER_LOG: u64 = 16 << 10;
 
@@ -53,7 +56,8 @@ pub(super) struct BackgroundWorker {
 #[derive(Debug, Default)]
 struct PendingTasks {
     tasks: BackgroundTasks,
-    /// A checkpoint is running. The journal stays large until it is done, and that must not request another one.
+    /// A checkpoint is running. The journal stays large until it is done, and that must not request
+    /// another one.
     is_checkpointing: bool,
     is_stopping: bool,
 }
@@ -66,7 +70,8 @@ struct BackgroundTasks {
     checkpoint: bool,
 }
 
-/// Tracks the current piece of the journal from one commit to the next, to choose the log that is written back after it.
+/// Tracks the current piece of the journal from one commit to the next, to choose the log that is
+/// written back after it.
 #[derive(Debug, Default)]
 pub(super) struct WriteBackTracker {
     /// The value of [`JournalUsage::bytes_written`] when the piece began.
@@ -88,7 +93,11 @@ impl WriteBackTracker {
         }
     }
 
-    /// Decides which background tasks the growth of the write-ahead journal makes due. After each interval of growth, the log with the most unsynced bytes is written back (synced), or the whole page cache once enough bytes were scattered over many logs. A checkpoint is due when the journal is large for the number of open logs and the size of the catalogue file, which each checkpoint rewrites.
+    /// Decides which background tasks the growth of the write-ahead journal makes due. After each
+    /// interval of growth, the log with the most unsynced bytes is written back (synced), or the
+    /// whole page cache once enough bytes were scattered over many logs. A checkpoint is due when
+    /// the journal is large for the number of open logs and the size of the catalogue file, which
+    /// each checkpoint rewrites.
     fn due_tasks(&mut self, dir: &LogDir, usage: JournalUsage) -> BackgroundTasks {
         let mut tasks = BackgroundTasks {
             zero_fill: usage.needs_zero_fill,
@@ -118,12 +127,14 @@ impl WriteBackTracker {
             let fullest_bytes = std::mem::take(&mut self.fullest_bytes);
             let log = std::mem::take(&mut self.fullest_log);
 
-            // Many logs that grow evenly are all worth a sync in the end, but one such sync per interval would write far less than the journal has received.
+            // Many logs that grow evenly are all worth a sync in the end, but one such sync per
+            // interval would write far less than the journal has received.
             let keeps_up =
                 2 * fullest_bytes >= interval_bytes || dir.open_count() <= WRITE_BACK_LOGS_MAX;
             if fullest_bytes >= WRITE_BACK_BYTES_MIN && keeps_up {
                 tasks.write_back = Some(log);
-                // The write-back of a busy log also covers its bytes from earlier intervals, which were counted as scattered.
+                // The write-back of a busy log also covers its bytes from earlier intervals, which
+                // were counted as scattered.
                 self.scattered_bytes = self
                     .scattered_bytes
                     .saturating_sub(fullest_bytes.saturating_sub(interval_bytes));
@@ -149,7 +160,9 @@ impl BackgroundTasks {
 }
 
 impl BackgroundWorker {
-    /// Schedules the background tasks that are due after a commit of the write-ahead journal. If the journal is at its size limit, makes a checkpoint on the caller's thread instead, which holds back further commits.
+    /// Schedules the background tasks that are due after a commit of the write-ahead journal. If
+    /// the journal is at its size limit, makes a checkpoint on the caller's thread instead, which
+    /// holds back further commits.
     pub fn schedule_after_commit(&self, dir: &LogDir, tracker: &mut WriteBackTracker) {
         let usage = dir.journal_usage();
         if usage.retained_bytes > JOURNAL_BYTES_MAX {
@@ -171,14 +184,17 @@ impl BackgroundWorker {
         tasks.zero_fill |= zero_fill;
         tasks.write_back = write_back.or(tasks.write_back.take());
         tasks.flush_page_cache |= flush_page_cache;
-        // The journal stays large until a running checkpoint is done, which must not request another one.
+        // The journal stays large until a running checkpoint is done, which must not request
+        // another one.
         tasks.checkpoint |= checkpoint && !*is_checkpointing;
         if !tasks.is_empty() {
             self.changed.notify_one();
         }
     }
 
-    /// Runs the background thread until [`BackgroundWorker::stop`]. It preallocates the write-ahead journal with zeros, syncs logs ahead of a checkpoint, and makes checkpoints, as the commits request.
+    /// Runs the background thread until [`BackgroundWorker::stop`]. It preallocates the write-ahead
+    /// journal with zeros, syncs logs ahead of a checkpoint, and makes checkpoints, as the commits
+    /// request.
     pub fn run(&self, dir: &LogDir) {
         loop {
             let mut pending = self.pending.lock();
@@ -218,7 +234,9 @@ impl BackgroundWorker {
         self.changed.notify_all();
     }
 
-    /// Makes a checkpoint: syncs all logs and stores their recovery points, so that the journal's files can be reused. Logs the first of a series of failures as an error, and the success that ends it.
+    /// Makes a checkpoint: syncs all logs and stores their recovery points, so that the journal's
+    /// files can be reused. Logs the first of a series of failures as an error, and the success
+    /// that ends it.
     pub fn make_checkpoint(&self, dir: &LogDir) {
         let result = dir.checkpoint();
         let was_failing = self
@@ -251,8 +269,8 @@ mod tests {
     use crate::LogConfig;
     use crate::testing::{Bench, TOPIC, produce};
 
-    /// Writes batches of `size` bytes to the first `busy` of `logs` logs in turn, `total` bytes in all. Returns the size of each
-    /// write-back, and the number of syncs of the file system.
+    /// Writes batches of `size` bytes to the first `busy` of `logs` logs in turn, `total` bytes in
+    /// all. Returns the size of each write-back, and the number of syncs of the file system.
     fn write(busy: usize, logs: i32, size: usize, total: usize) -> (Vec<u64>, usize) {
         let bench = Bench::new(LogConfig::default());
         let open = |partition| {

@@ -1,6 +1,8 @@
 //! The logs that wait for a commit of the journal, and when the next commit begins.
 //!
-//! A commit begins at once if none is in flight. On a slow disk, further ones begin at even intervals. Without these, a burst would start all of them together, and the next append would wait for a whole sync.
+//! A commit begins at once if none is in flight. On a slow disk, further ones begin at even
+//! intervals. Without these, a burst would start all of them together, and the next append would
+//! wait for a whole sync.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +14,14 @@ use parking_lot::Mutex;
 use crate::journal::COMMITS_IN_FLIGHT_MAX;
 use crate::log::Log;
 
-/// The shortest interval between overlapping commits. Each costs CPU time and an operation of the disk, and network volumes allow only
-/// a few thousand a second.
+/// The shortest interval between overlapping commits. Each costs CPU time and an operation of the
+/// disk, and network volumes allow only a few thousand a second.
 const INTERVAL_MIN: Duration = Duration::from_micros(500);
 /// Commits overlap only if they take at least this long.
 const OVERLAP_COMMIT_TIME_MIN: Duration = Duration::from_micros(750);
 
-/// The queue of logs that wait for a commit of the journal. It also decides when the next commit may begin.
+/// The queue of logs that wait for a commit of the journal. It also decides when the next commit
+/// may begin.
 #[derive(Debug, Default)]
 pub(super) struct CommitQueue {
     state: Mutex<CommitQueueState>,
@@ -29,7 +32,8 @@ pub(super) struct CommitQueue {
 struct CommitQueueState {
     logs: Vec<Arc<Log>>,
     in_flight: usize,
-    /// The interval between the beginnings of overlapping commits. `None` on a quick disk, where they do not overlap.
+    /// The interval between the beginnings of overlapping commits. `None` on a quick disk, where
+    /// they do not overlap.
     interval: Option<Duration>,
     last_started_at: Duration,
     /// A committer is awake or has a timer, and will look at `logs` without another notification.
@@ -38,7 +42,9 @@ struct CommitQueueState {
 }
 
 impl CommitQueueState {
-    /// The time until the next commit of the journal may begin: at once if none is in flight, and otherwise at even intervals on a slow disk. `None` if it has to wait for a queued log, or for the end of a commit.
+    /// The time until the next commit of the journal may begin: at once if none is in flight, and
+    /// otherwise at even intervals on a slow disk. `None` if it has to wait for a queued log, or
+    /// for the end of a commit.
     fn time_until_commit(&self, clock: &dyn Clock) -> Option<Duration> {
         if self.logs.is_empty() {
             return None;
@@ -56,7 +62,8 @@ impl CommitQueue {
         self.state.lock().logs.push(log);
     }
 
-    /// Wakes a thread to commit the journal, if logs are queued, a commit may begin, and no thread is already about to look.
+    /// Wakes a thread to commit the journal, if logs are queued, a commit may begin, and no thread
+    /// is already about to look.
     pub fn wake(&self) {
         let mut state = self.state.lock();
         let may_begin = state.in_flight == 0 || state.interval.is_some();
@@ -67,7 +74,8 @@ impl CommitQueue {
         }
     }
 
-    /// Waits until a commit of the journal may begin, and takes the logs that wait for it. Returns `None` once the queue is stopped and empty.
+    /// Waits until a commit of the journal may begin, and takes the logs that wait for it. Returns
+    /// `None` once the queue is stopped and empty.
     pub fn wait_for_commit(&self, clock: &dyn Clock) -> Option<Vec<Arc<Log>>> {
         let mut state = self.state.lock();
         loop {
@@ -89,7 +97,9 @@ impl CommitQueue {
         Some(std::mem::take(&mut state.logs))
     }
 
-    /// Records the end of a commit of the journal, and sets from `commit_time` the interval at which further commits may overlap. Returns whether the disk is slow enough for that. The caller has to call [`CommitQueue::wait_for_commit`] next.
+    /// Records the end of a commit of the journal, and sets from `commit_time` the interval at
+    /// which further commits may overlap. Returns whether the disk is slow enough for that. The
+    /// caller has to call [`CommitQueue::wait_for_commit`] next.
     pub fn finish_commit(&self, commit_time: Duration) -> bool {
         let mut state = self.state.lock();
         state.in_flight -= 1;

@@ -1,10 +1,13 @@
-//! The aborted transactions whose markers are in one segment, in memory and in the `.txnindex` file.
+//! The aborted transactions whose markers are in one segment, in memory and in the `.txnindex`
+//! file.
 //!
-//! The file has Kafka's entries. Kafka ignores what follows the last whole entry, and there we store
-//! the size of the segment and a checksum. They tell whether the file is damaged, and whether an
-//! older version has changed the segment, because that does not know the file.
+//! The file has Kafka's entries. Kafka ignores what follows the last whole entry, and there we
+//! store the size of the segment and a checksum. They tell whether the file is damaged, and whether
+//! an older version has changed the segment, because that does not know the file.
 //!
-//! A segment without aborted transactions has a file without entries. So a missing file says nothing, and neither does one without a checksum: the markers are *unindexed* until a reader needs them ([`super::search`]). Entries are sorted by their markers.
+//! A segment without aborted transactions has a file without entries. So a missing file says
+//! nothing, and neither does one without a checksum: the markers are *unindexed* until a reader
+//! needs them ([`super::search`]). Entries are sorted by their markers.
 
 use std::sync::{Arc, Weak};
 
@@ -47,7 +50,8 @@ pub(crate) struct TxnIndexFile {
 }
 
 impl TxnIndexFile {
-    /// Encodes a `.txnindex` file: Kafka's entries, followed by the segment's size and a checksum, which Kafka ignores.
+    /// Encodes a `.txnindex` file: Kafka's entries, followed by the segment's size and a checksum,
+    /// which Kafka ignores.
     pub fn encode(entries: &[TxnIndexEntry], segment_size: u32) -> Vec<u8> {
         let mut file = Vec::with_capacity(entries.len() * ENTRY_LEN + TRAILER_LEN);
         for TxnIndexEntry {
@@ -77,7 +81,8 @@ impl TxnIndexFile {
         file
     }
 
-    /// Parses a `.txnindex` file. Walser's files end with the segment's size and a checksum, and Kafka's do not. The error says what is wrong with the file.
+    /// Parses a `.txnindex` file. Walser's files end with the segment's size and a checksum, and
+    /// Kafka's do not. The error says what is wrong with the file.
     pub fn decode(file: &[u8]) -> Result<TxnIndexFile, &'static str> {
         let (chunks, trailer) = file.as_chunks::<ENTRY_LEN>();
         if file.is_empty() {
@@ -139,7 +144,9 @@ fn parse_entry(chunk: &[u8; ENTRY_LEN]) -> Option<TxnIndexEntry> {
     })
 }
 
-/// Adds the aborted transactions in `entries` that have records in `from..to` to `aborted`. Returns whether the search is over, because an entry's last stable offset shows that no later entry can have any.
+/// Adds the aborted transactions in `entries` that have records in `from..to` to `aborted`. Returns
+/// whether the search is over, because an entry's last stable offset shows that no later entry can
+/// have any.
 pub(crate) fn collect_aborted(
     entries: &[TxnIndexEntry],
     from: Offset,
@@ -171,8 +178,8 @@ struct TxnIndexState {
     location: ListLocation,
     /// The list lacks the markers before this offset, and is in no file.
     unindexed_end: Option<Offset>,
-    /// The first offset of the earliest transaction that was open at the segment's base offset, once
-    /// that is known; [`Offset::MAX`] if there was none.
+    /// The first offset of the earliest transaction that was open at the segment's base offset,
+    /// once that is known; [`Offset::MAX`] if there was none.
     first_open_at_base: Option<Offset>,
 }
 
@@ -183,7 +190,8 @@ enum ListLocation {
     Empty,
     /// The list of the active segment grows with it.
     InMemory(Arc<Vec<TxnIndexEntry>>),
-    /// The list is in the file, and in memory while somebody uses it. `min_first_offset` is the lowest first offset in it, once that is known.
+    /// The list is in the file, and in memory while somebody uses it. `min_first_offset` is the
+    /// lowest first offset in it, once that is known.
     InFile {
         list: Weak<Vec<TxnIndexEntry>>,
         min_first_offset: Option<Offset>,
@@ -204,7 +212,8 @@ pub(crate) enum CachedAborted {
 }
 
 impl TxnIndex {
-    /// Adds an aborted transaction whose marker was just appended to the segment. Only the active segment gets appends, and its list is in memory unless it is empty.
+    /// Adds an aborted transaction whose marker was just appended to the segment. Only the active
+    /// segment gets appends, and its list is in memory unless it is empty.
     pub fn push(&self, entry: TxnIndexEntry) {
         let location = &mut self.0.write().location;
         match location {
@@ -226,7 +235,9 @@ impl TxnIndex {
         state.unindexed_end = unindexed_end;
     }
 
-    /// Records that the segment's complete `list` of aborted transactions is in its `.txnindex` file, or will be once the caller has written it. The list then stays in memory only while somebody uses it.
+    /// Records that the segment's complete `list` of aborted transactions is in its `.txnindex`
+    /// file, or will be once the caller has written it. The list then stays in memory only while
+    /// somebody uses it.
     pub fn set_in_file(&self, list: &Arc<Vec<TxnIndexEntry>>) {
         let min_first_offset = list
             .iter()
@@ -251,7 +262,8 @@ impl TxnIndex {
         };
     }
 
-    /// The segment's aborted transactions that are only in memory, and the offset before which that list lacks markers, if any. The list is empty if they are in the `.txnindex` file.
+    /// The segment's aborted transactions that are only in memory, and the offset before which that
+    /// list lacks markers, if any. The list is empty if they are in the `.txnindex` file.
     pub fn in_memory(&self) -> (Arc<Vec<TxnIndexEntry>>, Option<Offset>) {
         let state = self.0.read();
         match &state.location {
@@ -268,7 +280,8 @@ impl TxnIndex {
         unindexed_end.is_none().then_some(list)
     }
 
-    /// Says what is known, without reading a file, about the segment's aborted transactions with records in `from..to`: that there are none, their list, or where it has to be read from.
+    /// Says what is known, without reading a file, about the segment's aborted transactions with
+    /// records in `from..to`: that there are none, their list, or where it has to be read from.
     pub fn lookup_cached(&self, from: Offset, to: Offset) -> CachedAborted {
         let state = self.0.read();
         match (&state.location, state.unindexed_end) {
@@ -290,8 +303,9 @@ impl TxnIndex {
         }
     }
 
-    /// The first offset of the earliest transaction that was open at the segment's base offset, or [`Offset::MAX`] if there was none.
-    /// Calls `find` unless the answer is cached, and caches its result if it has one.
+    /// The first offset of the earliest transaction that was open at the segment's base offset, or
+    /// [`Offset::MAX`] if there was none. Calls `find` unless the answer is cached, and caches its
+    /// result if it has one.
     pub fn first_open_at_base(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
         let cached = self.0.read().first_open_at_base;
         cached.or_else(|| find().inspect(|first| self.0.write().first_open_at_base = Some(*first)))

@@ -1,8 +1,9 @@
-//! Finds the aborted transactions that a reader needs, and rebuilds lists that are missing or damaged.
+//! Finds the aborted transactions that a reader needs, and rebuilds lists that are missing or
+//! damaged.
 //!
-//! A list is rebuilt only if a transaction with records in the reader's range may have its marker there. Segments of
-//! earlier releases and of Kafka have no usable file, and most of them have no transactions either. For those, a read
-//! walks over the headers of its own range and nothing else.
+//! A list is rebuilt only if a transaction with records in the reader's range may have its marker
+//! there. Segments of earlier releases and of Kafka have no usable file, and most of them have no
+//! transactions either. For those, a read walks over the headers of its own range and nothing else.
 //!
 //! A rebuilt list is installed under the append lock, and the next sync writes it.
 
@@ -33,7 +34,9 @@ const SNAPSHOT_BYTES_MAX: u64 = 64 << 20;
 type AbortedList = Arc<Vec<TxnIndexEntry>>;
 
 impl Log {
-    /// Collects the aborted transactions with records in `from..to` from the segments' transaction indexes, beginning with the segment that has `from`. Loads or rebuilds an index if `wait` allows it. Stops once no later marker can matter.
+    /// Collects the aborted transactions with records in `from..to` from the segments' transaction
+    /// indexes, beginning with the segment that has `from`. Loads or rebuilds an index if `wait`
+    /// allows it. Stops once no later marker can matter.
     pub(super) fn search_aborted(
         &self,
         segments: &[Arc<Segment>],
@@ -88,7 +91,8 @@ impl Log {
         Ok(aborted)
     }
 
-    /// Whether the producer snapshot of a segment shows that no transaction from before the offset `to` was open at its base offset. False if that is unknown.
+    /// Whether the producer snapshot of a segment shows that no transaction from before the offset
+    /// `to` was open at its base offset. False if that is unknown.
     fn all_ended_before(&self, segment: &Segment, to: Offset, wait: DiskWait) -> bool {
         let read_first_open = || {
             let producers =
@@ -101,7 +105,9 @@ impl Log {
             .is_some_and(|first_open| first_open >= to)
     }
 
-    /// Loads the list of aborted transactions of `segment`, which is the last of `segments`, from its `.txnindex` file, or rebuilds it from the batches. Returns an empty list if no transaction with records in `from..to` can end there.
+    /// Loads the list of aborted transactions of `segment`, which is the last of `segments`, from
+    /// its `.txnindex` file, or rebuilds it from the batches. Returns an empty list if no
+    /// transaction with records in `from..to` can end there.
     fn load_aborted(
         &self,
         segment: &Arc<Segment>,
@@ -127,14 +133,17 @@ impl Log {
                     self.install_rebuilt_aborted(segment, earlier_entries, unindexed_end)
                 }
             };
-            // `None` means that the file was damaged or another reader has changed the list, so look again.
+            // `None` means that the file was damaged or another reader has changed the list, so
+            // look again.
             if let Some(list) = loaded {
                 return Ok(list);
             }
         }
     }
 
-    /// Whether a transaction with records in `from..to` may have its marker in this segment: one was still open at the segment's start, or the segment has a transactional batch in that range.
+    /// Whether a transaction with records in `from..to` may have its marker in this segment: one
+    /// was still open at the segment's start, or the segment has a transactional batch in that
+    /// range.
     fn may_have_marker_in(
         &self,
         segment: &Segment,
@@ -153,8 +162,8 @@ impl Log {
             .is_some_and(|header| header.attributes.is_transactional() && header.base_offset < to))
     }
 
-    /// Reads the `.txnindex` file of a sealed segment. If it is damaged or does not match the segment, returns `None` and marks the
-    /// list as one to rebuild from the batches.
+    /// Reads the `.txnindex` file of a sealed segment. If it is damaged or does not match the
+    /// segment, returns `None` and marks the list as one to rebuild from the batches.
     fn read_txn_index(&self, segment: &Segment) -> Option<AbortedList> {
         let segment_end = segment.end();
         let is_inside = |entry: &TxnIndexEntry| {
@@ -184,7 +193,9 @@ impl Log {
         Some(list)
     }
 
-    /// Completes a segment's list of aborted transactions, which lacked the markers before `unindexed_end`, with the rebuilt entries in `list`. Schedules its `.txnindex` file for the next sync. `None` if another reader was faster.
+    /// Completes a segment's list of aborted transactions, which lacked the markers before
+    /// `unindexed_end`, with the rebuilt entries in `list`. Schedules its `.txnindex` file for the
+    /// next sync. `None` if another reader was faster.
     fn install_rebuilt_aborted(
         &self,
         segment: &Arc<Segment>,
@@ -201,7 +212,8 @@ impl Log {
         let list = Arc::new(list);
         segment.txn_index.set_in_memory(list.clone(), None);
 
-        // The list of a damaged segment is not saved: it may lack a marker that a repair brings back.
+        // The list of a damaged segment is not saved: it may lack a marker that a repair brings
+        // back.
         if self.ensure_writable().is_ok() && !self.is_low_on_disk_space() && !segment.has_damage() {
             if !Arc::ptr_eq(segment, &writer.active_segment) {
                 segment.txn_index.set_in_file(&list);
@@ -214,7 +226,8 @@ impl Log {
         Some(list)
     }
 
-    /// A segment's aborted transactions as far as they are known without reading batches, and the offset before which that list lacks markers, if any.
+    /// A segment's aborted transactions as far as they are known without reading batches, and the
+    /// offset before which that list lacks markers, if any.
     pub(crate) fn known_aborted(&self, segment: &Segment) -> (AbortedList, Option<Offset>) {
         let complete_list = match segment
             .txn_index
@@ -228,8 +241,9 @@ impl Log {
     }
 }
 
-/// Reads the entries of a `.txnindex` file, and the size that its segment had. `None` if it is missing or damaged, or has no
-/// checksum: a file that was cut at the end of an entry looks like one of Kafka.
+/// Reads the entries of a `.txnindex` file, and the size that its segment had. `None` if it is
+/// missing or damaged, or has no checksum: a file that was cut at the end of an entry looks like
+/// one of Kafka.
 pub(crate) fn read_txn_index_file(
     disk: &dyn Disk,
     path: &Path,
@@ -252,8 +266,9 @@ fn read_snapshot(disk: &dyn Disk, segment: &Segment) -> Option<ProducerStates> {
     .ok()
 }
 
-/// Finds the aborted transactions whose markers are in the last of `segments` and before `end`. Reads the batch headers from
-/// the last valid snapshot on, because a transaction may have begun in an earlier segment.
+/// Finds the aborted transactions whose markers are in the last of `segments` and before `end`.
+/// Reads the batch headers from the last valid snapshot on, because a transaction may have begun in
+/// an earlier segment.
 pub(crate) fn rebuild_aborted(
     disk: &dyn Disk,
     cache: &Mutex<SegmentCache>,

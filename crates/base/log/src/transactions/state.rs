@@ -18,12 +18,15 @@ pub(crate) struct TransactionState {
     pub(super) unstable: Mutex<UnstableTransactions>,
     /// Whether a segment may have aborted transactions.
     pub(super) has_aborted: AtomicBool,
-    /// Whether a producer that had ended a transaction may have expired. Its markers stay in the log.
+    /// Whether a producer that had ended a transaction may have expired. Its markers stay in the
+    /// log.
     pub has_expired_markers: AtomicBool,
 }
 
 impl TransactionState {
-    /// Creates the transaction state of a log that was just opened. `has_aborted` says whether a segment may have aborted transactions, and then it may also have markers of producers that have expired.
+    /// Creates the transaction state of a log that was just opened. `has_aborted` says whether a
+    /// segment may have aborted transactions, and then it may also have markers of producers that
+    /// have expired.
     pub fn new(unstable: UnstableTransactions, has_aborted: bool) -> TransactionState {
         let first_unstable = AtomicI64::new(unstable.first_unstable().unwrap_or(Offset::MAX).0);
         let has_aborted = AtomicBool::new(has_aborted);
@@ -35,8 +38,8 @@ impl TransactionState {
         }
     }
 
-    /// Applies the beginning or the end of a transaction by a batch in the active segment. The caller holds the append lock and has not
-    /// raised the log end yet.
+    /// Applies the beginning or the end of a transaction by a batch in the active segment. The
+    /// caller holds the append lock and has not raised the log end yet.
     pub fn apply(&self, active_segment: &Segment, change: TransactionChange) {
         if let Some(entry) = self.update(|unstable| unstable.apply(change)) {
             active_segment.txn_index.push(entry);

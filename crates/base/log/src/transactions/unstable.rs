@@ -2,9 +2,9 @@
 //! below the high watermark.
 //!
 //! The log learns the high watermark only from those who ask for the last stable offset
-//! ([`crate::Log::last_stable_offset`]). On a follower, nobody asks. So the number of transactions that
-//! ended is limited: when there are too many, neighbours are treated as one. Readers then have to
-//! wait for the marker of both, which only matters while the high watermark is far behind.
+//! ([`crate::Log::last_stable_offset`]). On a follower, nobody asks. So the number of transactions
+//! that ended is limited: when there are too many, neighbours are treated as one. Readers then have
+//! to wait for the marker of both, which only matters while the high watermark is far behind.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,8 @@ use crate::producers::{CompletedTransaction, ProducerStates, TransactionChange};
 /// The maximum number of transactions that are remembered after their end.
 const ENDED_MAX: usize = if cfg!(test) { 8 } else { 256 };
 
-/// The transactions that hold the last stable offset back: open ones, and ended ones whose marker may not be below the high watermark.
+/// The transactions that hold the last stable offset back: open ones, and ended ones whose marker
+/// may not be below the high watermark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnstableTransactions {
     /// The producers of the open transactions, by their first offsets.
@@ -35,7 +36,9 @@ struct EndedSpan {
 }
 
 impl UnstableTransactions {
-    /// The transactions that may hold the last stable offset back at the offset `end`, where `producers` is the state of the producers. A snapshot does not say when transactions ended, so all offsets since the log start count as one ended transaction.
+    /// The transactions that may hold the last stable offset back at the offset `end`, where
+    /// `producers` is the state of the producers. A snapshot does not say when transactions ended,
+    /// so all offsets since the log start count as one ended transaction.
     pub fn from_producers(
         end: Offset,
         producers: &ProducerStates,
@@ -55,7 +58,9 @@ impl UnstableTransactions {
         }
     }
 
-    /// Tracks the beginning or the end of a transaction. An ended one still holds the last stable offset back until the high watermark passes its marker. Returns its entry for the transaction index if it was aborted.
+    /// Tracks the beginning or the end of a transaction. An ended one still holds the last stable
+    /// offset back until the high watermark passes its marker. Returns its entry for the
+    /// transaction index if it was aborted.
     pub fn apply(&mut self, change: TransactionChange) -> Option<TxnIndexEntry> {
         let CompletedTransaction {
             producer_id,
@@ -92,7 +97,8 @@ impl UnstableTransactions {
         })
     }
 
-    /// Merges neighbouring ended transactions in pairs, which halves their number and bounds the memory. The last stable offset then waits for the marker of both.
+    /// Merges neighbouring ended transactions in pairs, which halves their number and bounds the
+    /// memory. The last stable offset then waits for the marker of both.
     fn merge_ended(&mut self) {
         let mut spans = std::mem::take(&mut self.ended).into_iter();
         while let Some(earlier) = spans.next() {
@@ -107,7 +113,8 @@ impl UnstableTransactions {
         }
     }
 
-    /// Adjusts the open and ended transactions after the log was truncated to `end`. `producers` is the state of the producers there.
+    /// Adjusts the open and ended transactions after the log was truncated to `end`. `producers` is
+    /// the state of the producers there.
     pub fn truncate(&mut self, end: Offset, producers: &ProducerStates) {
         self.open = producers.open_transactions().collect();
         self.ended.retain_mut(|span| {
@@ -132,7 +139,8 @@ impl UnstableTransactions {
         self.first_open().into_iter().chain(first_ended).min()
     }
 
-    /// Like [`UnstableTransactions::first_unstable`], but only of the transactions that the broker runs.
+    /// Like [`UnstableTransactions::first_unstable`], but only of the transactions that the broker
+    /// runs.
     pub fn first_internal(&self) -> Option<Offset> {
         let open = self
             .open

@@ -2,8 +2,8 @@
 //!
 //! In a log whose offsets were used before, only its timestamp tells a record from an earlier one
 //! with the same content at the same offset. The current time is new. A producer that sets the
-//! timestamps itself can repeat them, so its records get the header [`OFFSET_REUSE_HEADER`]. The header is
-//! stored because Kafka's consumers compute the id themselves, and see no topic id.
+//! timestamps itself can repeat them, so its records get the header [`OFFSET_REUSE_HEADER`]. The
+//! header is stored because Kafka's consumers compute the id themselves, and see no topic id.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +17,10 @@ use crate::error::AppendError;
 /// A timestamp this close to the broker's time is taken for the producer's current time.
 const CLOCK_TOLERANCE_MS: i64 = 60_000;
 
-/// Returns the batch's records with the header [`OFFSET_REUSE_HEADER`] added where needed, or `None` if no record needs it. Consumers derive a record's id from its offset, timestamp and content. If the log's offsets were used before, as in a recreated topic, a record whose timestamp an earlier one could also have had needs the header to get a different id.
+/// Returns the batch's records with the header [`OFFSET_REUSE_HEADER`] added where needed, or
+/// `None` if no record needs it. Consumers derive a record's id from its offset, timestamp and
+/// content. If the log's offsets were used before, as in a recreated topic, a record whose
+/// timestamp an earlier one could also have had needs the header to get a different id.
 pub(super) fn add_reuse_headers(
     batch: &Batch<'_>,
     section: &[u8],
@@ -54,7 +57,8 @@ pub(super) fn add_reuse_headers(
     let header_value = reused_at.0.to_string();
     let mut new_section = Vec::with_capacity(section.len());
     for record in batch.records(section).flatten() {
-        // The new header comes first, because the last header of a delayed record has a meaning, and some readers look only at the first 1,024.
+        // The new header comes first, because the last header of a delayed record has a meaning,
+        // and some readers look only at the first 1,024.
         let reuse_header = needs_header(&record).then_some((
             OFFSET_REUSE_HEADER.as_bytes(),
             Some(header_value.as_bytes()),

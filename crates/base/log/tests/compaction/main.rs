@@ -68,7 +68,8 @@ fn the_last_value_of_each_key_is_kept_and_readers_see_a_valid_history() {
     });
 }
 
-/// In this seed, a producer's newest batch is truncated while a compaction would drop the one before it.
+/// In this seed, a producer's newest batch is truncated while a compaction would drop the one
+/// before it.
 #[test]
 fn a_producer_keeps_its_last_committed_batch() {
     runner::one(|| trial::run(6_135, Mutant::None, false)).unwrap();

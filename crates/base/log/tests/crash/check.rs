@@ -287,7 +287,8 @@ pub fn transactions(
     };
     let expected: Vec<_> = aborted.filter(is_here).collect();
 
-    // A reader needs no list for a range without a transactional batch, so the log does not rebuild one for it.
+    // A reader needs no list for a range without a transactional batch, so the log does not rebuild
+    // one for it.
     let needs_list = model
         .history
         .iter()

@@ -6,9 +6,9 @@
 //! cannot be read and is not quarantined. Damage that recovery does not notice must be found by an
 //! examination.
 //!
-//! After a killed process, that holds for every acknowledged record. A power cut may take the record
-//! of the durable end. Damage to the last entries of the journal then needs no ERROR line, but a
-//! copy of their bytes must be kept.
+//! After a killed process, that holds for every acknowledged record. A power cut may take the
+//! record of the durable end. Damage to the last entries of the journal then needs no ERROR line,
+//! but a copy of their bytes must be kept.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -330,7 +330,8 @@ impl Trial {
         Ok(end)
     }
 
-    /// Several commits are under way. The disk finishes them in any order, and the machine may stop in between.
+    /// Several commits are under way. The disk finishes them in any order, and the machine may stop
+    /// in between.
     pub fn commit_several(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
         let mut under_way = Vec::new();
         let mut outcome = (0..2 + self.dice(3)).try_for_each(|_| {

@@ -4,7 +4,9 @@ use std::io::{self, Read};
 
 use super::kind::{Codec, CodecError, malformed};
 
-/// Reads all of `decoder`, which decompresses `input_len` bytes, and fails if the result exceeds `cap` bytes. The output buffer grows in few large steps, because each step needs the old and the new buffer at the same time.
+/// Reads all of `decoder`, which decompresses `input_len` bytes, and fails if the result exceeds
+/// `cap` bytes. The output buffer grows in few large steps, because each step needs the old and the
+/// new buffer at the same time.
 pub(super) fn read_capped(
     codec: Codec,
     mut decoder: impl Read,
@@ -38,7 +40,8 @@ pub(super) fn read_capped(
     }
 }
 
-/// Reads from a decompressor, and retries after interruptions. Any other error means malformed input.
+/// Reads from a decompressor, and retries after interruptions. Any other error means malformed
+/// input.
 fn read_some(
     codec: Codec,
     decoder: &mut impl Read,

@@ -16,7 +16,8 @@ const BLOCK_LEN: usize = 32 * 1024;
 /// The highest possible expansion. The densest element of the format turns 3 bytes into 64.
 const EXPANSION_MAX: usize = 22;
 
-/// Compresses in the framing of Java's Snappy library: a header, and then blocks that each follow their length.
+/// Compresses in the framing of Java's Snappy library: a header, and then blocks that each follow
+/// their length.
 pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut encoder = snap::raw::Encoder::new();
     let mut out = Vec::with_capacity(XERIAL_HEADER.len() + bytes.len() / 2);
@@ -34,7 +35,8 @@ pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     Ok(out)
 }
 
-/// Decompresses one raw Snappy block, or blocks in the framing of Java's library. Fails if the result exceeds `cap` bytes.
+/// Decompresses one raw Snappy block, or blocks in the framing of Java's library. Fails if the
+/// result exceeds `cap` bytes.
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
     let Some(mut rest) = strip_xerial_header(bytes) else {

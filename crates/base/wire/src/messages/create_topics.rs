@@ -81,7 +81,8 @@ pub struct CreatableTopicConfigs {
     pub name: Str,
     pub value: Option<Str>,
     pub read_only: bool,
-    /// 1 topic, 2 broker (dynamic), 3 cluster default (dynamic), 4 file, 5 built-in default, 6 broker logger, 7 client metrics, 8 group.
+    /// 1 topic, 2 broker (dynamic), 3 cluster default (dynamic), 4 file, 5 built-in default, 6
+    /// broker logger, 7 client metrics, 8 group.
     #[field(default = -1, ignorable)]
     pub config_source: i8,
     pub is_sensitive: bool,

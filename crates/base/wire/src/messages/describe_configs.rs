@@ -53,12 +53,14 @@ pub struct DescribeConfigsResourceResult {
     pub name: Str,
     pub value: Option<Str>,
     pub read_only: bool,
-    /// 1 topic, 2 broker (dynamic), 3 cluster default (dynamic), 4 file, 5 built-in default, 6 broker logger, 7 client metrics, 8 group.
+    /// 1 topic, 2 broker (dynamic), 3 cluster default (dynamic), 4 file, 5 built-in default, 6
+    /// broker logger, 7 client metrics, 8 group.
     #[field(default = -1)]
     pub config_source: i8,
     pub is_sensitive: bool,
     pub synonyms: Vec<DescribeConfigsSynonym>,
-    /// 0 unknown, 1 boolean, 2 string, 3 int, 4 short, 5 long, 6 double, 7 list, 8 class, 9 password.
+    /// 0 unknown, 1 boolean, 2 string, 3 int, 4 short, 5 long, 6 double, 7 list, 8 class, 9
+    /// password.
     #[field(versions = "3+", ignorable)]
     pub config_type: i8,
     #[field(versions = "3+", ignorable)]

@@ -43,7 +43,8 @@ pub struct ListOffsetsPartition {
     /// unknown.
     #[field(versions = "4+", default = -1, ignorable)]
     pub current_leader_epoch: i32,
-    /// A time in milliseconds, or -1 latest, -2 earliest, -3 largest timestamp, -4 earliest local, -5 last tiered, -6 earliest not yet tiered.
+    /// A time in milliseconds, or -1 latest, -2 earliest, -3 largest timestamp, -4 earliest local,
+    /// -5 last tiered, -6 earliest not yet tiered.
     pub timestamp: i64,
 }
 

@@ -1,5 +1,5 @@
-//! StreamsGroupHeartbeat (88), versions 0 to 1: a member joins, stays in or leaves the group of a Kafka
-//! Streams application (KIP-1071). Always flexible.
+//! StreamsGroupHeartbeat (88), versions 0 to 1: a member joins, stays in or leaves the group of a
+//! Kafka Streams application (KIP-1071). Always flexible.
 //!
 //! | version | changes |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! StreamsGroupTopologyDescriptionUpdate (93), version 0: a member sends the processors of its topology,
-//! for display (KIP-1331). Always flexible.
+//! StreamsGroupTopologyDescriptionUpdate (93), version 0: a member sends the processors of its
+//! topology, for display (KIP-1331). Always flexible.
 
 use wire_derive::Message;
 

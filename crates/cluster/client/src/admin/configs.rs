@@ -101,7 +101,8 @@ impl ConfigResource {
         }
     }
 
-    /// The node to send config requests for this resource to. Only a broker itself knows its settings. A name that is no broker id stands for all brokers, and goes to the controller.
+    /// The node to send config requests for this resource to. Only a broker itself knows its
+    /// settings. A name that is no broker id stands for all brokers, and goes to the controller.
     fn target_node(&self) -> TargetNode<'static> {
         match self.kind {
             ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => self
@@ -121,7 +122,8 @@ enum AlterMode {
 }
 
 impl Admin {
-    /// Reads the configs of a resource with DescribeConfigs: those in `keys`, or all if it is `None`.
+    /// Reads the configs of a resource with DescribeConfigs: those in `keys`, or all if it is
+    /// `None`.
     pub async fn describe_configs(
         &self,
         resource: &ConfigResource,

@@ -6,7 +6,8 @@ use crate::metadata::TopicPartition;
 pub(super) const ROCKETMQ_PROTOCOL: &str = "rocketmq";
 
 impl GroupDescription {
-    /// Counts the members that track their read positions themselves, and so would overwrite an offset reset. RocketMQ 5 clients of a share group track none.
+    /// Counts the members that track their read positions themselves, and so would overwrite an
+    /// offset reset. RocketMQ 5 clients of a share group track none.
     #[must_use]
     pub fn members_with_positions(&self) -> usize {
         if self.kind == GroupKind::Share && self.protocol == ROCKETMQ_PROTOCOL {

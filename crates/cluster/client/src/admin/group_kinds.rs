@@ -121,7 +121,9 @@ impl Admin {
                     )
                 });
 
-                // RocketMQ 5 clients also consume through share groups. With only such members, the broker reports `Empty`, so that Kafka's tools can still reset the group. Report the real state here.
+                // RocketMQ 5 clients also consume through share groups. With only such members, the
+                // broker reports `Empty`, so that Kafka's tools can still reset the group. Report
+                // the real state here.
                 let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
                     ("Empty", false) => ("Stable", ROCKETMQ_PROTOCOL),
                     (state, _) => (state, &*group.assignor_name),
@@ -242,7 +244,8 @@ impl Admin {
                         )?;
                         let start = Offset(partition.start_offset);
                         let lag = (partition.lag >= 0).then_some(partition.lag);
-                        // A negative start offset means that the group has not read the partition yet.
+                        // A negative start offset means that the group has not read the partition
+                        // yet.
                         offsets.extend((start.0 >= 0).then_some(ShareOffset {
                             topic_partition,
                             start_offset: start,
@@ -256,7 +259,8 @@ impl Admin {
         .await
     }
 
-    /// Sets the start offsets of a share group, which must have no members. Fails with the first error of the group or of any partition.
+    /// Sets the start offsets of a share group, which must have no members. Fails with the first
+    /// error of the group or of any partition.
     #[env::boxed]
     pub async fn set_share_offsets(
         &self,
@@ -332,7 +336,8 @@ pub(super) fn build_member<'a>(
     }
 }
 
-/// Converts a member from a StreamsGroupDescribe response. Its partitions are the source partitions of its active tasks. Warm-up tasks count as standby tasks.
+/// Converts a member from a StreamsGroupDescribe response. Its partitions are the source partitions
+/// of its active tasks. Warm-up tasks count as standby tasks.
 fn streams_member(described: &streams::Member, topology: &[streams::Subtopology]) -> GroupMember {
     let streams::Assignment {
         active_tasks,

@@ -88,7 +88,8 @@ fn group_by_topic(topic_partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> 
     topics
 }
 
-/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. Does not wait for open transactions.
+/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. Does not wait
+/// for open transactions.
 pub(crate) async fn fetch(
     cluster: &Cluster,
     group: &str,
@@ -103,7 +104,8 @@ pub(crate) async fn fetch(
     .await
 }
 
-/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. After a retriable error, looks up the coordinator again and retries until the request timeout.
+/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. After a
+/// retriable error, looks up the coordinator again and retries until the request timeout.
 pub(crate) async fn fetch_with_stability(
     cluster: &Cluster,
     group: &str,
@@ -124,7 +126,8 @@ pub(crate) async fn fetch_with_stability(
     }
 }
 
-/// Sends one OffsetFetch to the group's coordinator. Newer versions of the request take a list of groups, older ones a single group.
+/// Sends one OffsetFetch to the group's coordinator. Newer versions of the request take a list of
+/// groups, older ones a single group.
 async fn fetch_once(
     cluster: &Cluster,
     group: &str,
@@ -188,7 +191,8 @@ async fn fetch_once(
     parse_offset_fetch(response, group)
 }
 
-/// Extracts the committed offsets from an OffsetFetch response of any version, sorted by partition. Leaves out partitions without one, and fails on the first error.
+/// Extracts the committed offsets from an OffsetFetch response of any version, sorted by partition.
+/// Leaves out partitions without one, and fails on the first error.
 fn parse_offset_fetch(
     response: OffsetFetchResponse,
     group: &str,
@@ -261,7 +265,8 @@ fn parse_offset_fetch(
     Ok(committed)
 }
 
-/// Commits offsets for a group, and retries retriable errors after looking up the coordinator again.
+/// Commits offsets for a group, and retries retriable errors after looking up the coordinator
+/// again.
 pub(crate) async fn commit(
     cluster: &Cluster,
     group: &str,

@@ -45,7 +45,8 @@ impl Admin {
         self.list_groups_on_brokers(false).await
     }
 
-    /// Lists the groups of all brokers, sorted by name. A live broker that cannot be reached is an error with `require_all_brokers`, and is skipped without.
+    /// Lists the groups of all brokers, sorted by name. A live broker that cannot be reached is an
+    /// error with `require_all_brokers`, and is skipped without.
     #[env::boxed]
     pub async fn list_groups_on_brokers(
         &self,
@@ -89,7 +90,8 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Describes a group of any kind, by trying the describe request of each kind in turn. Fails with `GroupIdNotFound` if the group does not exist.
+    /// Describes a group of any kind, by trying the describe request of each kind in turn. Fails
+    /// with `GroupIdNotFound` if the group does not exist.
     #[env::boxed]
     pub async fn describe_group(&self, group_id: &str) -> Result<GroupDescription, ClientError> {
         let is_other_kind = |result: &Result<_, ClientError>| match result {
@@ -101,7 +103,8 @@ impl Admin {
             ),
         };
 
-        // Try ConsumerGroupDescribe first, because Walser's DescribeGroups would describe a consumer group as a classic one.
+        // Try ConsumerGroupDescribe first, because Walser's DescribeGroups would describe a
+        // consumer group as a classic one.
         let consumer = self.describe_consumer_group(group_id).await;
         if !is_other_kind(&consumer) {
             return consumer;
@@ -124,7 +127,8 @@ impl Admin {
         }
     }
 
-    /// Describes a group with DescribeGroups. Fails with `GroupIdNotFound` if it does not exist, also on older brokers.
+    /// Describes a group with DescribeGroups. Fails with `GroupIdNotFound` if it does not exist,
+    /// also on older brokers.
     async fn describe_classic_group(
         &self,
         group_id: &str,
@@ -191,7 +195,8 @@ impl Admin {
         .await
     }
 
-    /// Committed offsets of a group, for `topic_partitions` or for all partitions. Partitions without a committed offset are left out.
+    /// Committed offsets of a group, for `topic_partitions` or for all partitions. Partitions
+    /// without a committed offset are left out.
     pub async fn group_offsets(
         &self,
         group_id: &str,
@@ -215,7 +220,9 @@ impl Admin {
         .await
     }
 
-    /// Commits offsets that were read from another cluster, with their metadata strings, from outside the group. Drops their leader epochs, which only have a meaning in the source cluster.
+    /// Commits offsets that were read from another cluster, with their metadata strings, from
+    /// outside the group. Drops their leader epochs, which only have a meaning in the source
+    /// cluster.
     #[env::boxed]
     pub async fn copy_group_offsets(
         &self,
@@ -251,7 +258,8 @@ impl Admin {
     }
 }
 
-/// Converts a member from a DescribeGroups response. It has no partitions if its assignment is not in the consumer protocol's format.
+/// Converts a member from a DescribeGroups response. It has no partitions if its assignment is not
+/// in the consumer protocol's format.
 fn classic_member(member: &DescribedGroupMember) -> GroupMember {
     let assignment = ConsumerProtocolAssignment::from_payload(member.member_assignment.clone());
     let assigned = assignment

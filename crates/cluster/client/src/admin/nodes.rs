@@ -37,7 +37,8 @@ pub struct QuorumMembers {
 }
 
 impl Admin {
-    /// Lists the cluster's brokers with DescribeCluster, each with whether it is alive (not fenced).
+    /// Lists the cluster's brokers with DescribeCluster, each with whether it is alive (not
+    /// fenced).
     pub async fn describe_nodes(&self) -> Result<ClusterNodes, ClientError> {
         let build_request = |version| DescribeClusterRequest {
             include_fenced_brokers: version >= FENCED_BROKERS_MIN_VERSION,

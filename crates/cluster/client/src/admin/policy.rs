@@ -1,4 +1,5 @@
-//! Users, ACLs and quotas. All requests go to the controller, so that a listing reflects the changes made before it.
+//! Users, ACLs and quotas. All requests go to the controller, so that a listing reflects the
+//! changes made before it.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,9 @@ const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
 impl Admin {
-    /// Lists all users, each with the hash functions of its SCRAM credentials. Walser also stores password hashes that were imported from other systems. They have a mechanism number that Kafka does not define, and appear as `Imported`.
+    /// Lists all users, each with the hash functions of its SCRAM credentials. Walser also stores
+    /// password hashes that were imported from other systems. They have a mechanism number that
+    /// Kafka does not define, and appear as `Imported`.
     pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<ScramHash>>, ClientError> {
         let response = self
             .send_to_controller(
@@ -53,7 +56,8 @@ impl Admin {
         Ok(users.collect())
     }
 
-    /// Sets a user's SCRAM credential for the mechanism `hash`, or deletes it if `password` is `None`. The password itself is not sent.
+    /// Sets a user's SCRAM credential for the mechanism `hash`, or deletes it if `password` is
+    /// `None`. The password itself is not sent.
     pub async fn set_password(
         &self,
         user: &str,
@@ -73,7 +77,9 @@ impl Admin {
         self.alter_user(user, request).await.map(drop)
     }
 
-    /// Sets a user's password for all SCRAM mechanisms, and asks the broker to end the user's authenticated sessions, which is Walser's extension. Returns false if the broker has only set the password.
+    /// Sets a user's password for all SCRAM mechanisms, and asks the broker to end the user's
+    /// authenticated sessions, which is Walser's extension. Returns false if the broker has only
+    /// set the password.
     pub async fn reset_password_and_log_out(
         &self,
         user: &str,
@@ -93,7 +99,8 @@ impl Admin {
         .await
     }
 
-    /// Salts and hashes a password into a SCRAM credential for AlterUserScramCredentials. Uses a random salt and the lowest permitted iteration count.
+    /// Salts and hashes a password into a SCRAM credential for AlterUserScramCredentials. Uses a
+    /// random salt and the lowest permitted iteration count.
     fn scram_upsertion(
         &self,
         user: &str,
@@ -115,7 +122,8 @@ impl Admin {
         }
     }
 
-    /// Sends a change of one user's SCRAM credentials. Returns whether the broker has also ended the user's authenticated sessions, which is Walser's extension.
+    /// Sends a change of one user's SCRAM credentials. Returns whether the broker has also ended
+    /// the user's authenticated sessions, which is Walser's extension.
     async fn alter_user(
         &self,
         user: &str,
@@ -130,7 +138,8 @@ impl Admin {
             .ends_logins)
     }
 
-    /// Lists all ACLs with DescribeAcls. Skips those whose resource type or operation this client does not know.
+    /// Lists all ACLs with DescribeAcls. Skips those whose resource type or operation this client
+    /// does not know.
     pub async fn list_acls(&self) -> Result<Vec<Acl>, ClientError> {
         let request = DescribeAclsRequest {
             resource_type_filter: FILTER_ANY,
@@ -202,7 +211,8 @@ impl Admin {
         .map(drop)
     }
 
-    /// Lists all client quotas, by entity. Skips entity types and quota keys that this client does not know.
+    /// Lists all client quotas, by entity. Skips entity types and quota keys that this client does
+    /// not know.
     pub async fn list_quotas(
         &self,
     ) -> Result<BTreeMap<QuotaEntity, BTreeMap<QuotaKind, f64>>, ClientError> {
@@ -227,7 +237,8 @@ impl Admin {
         Ok(entries.collect())
     }
 
-    /// Sets client quotas of an entity, such as a user or a client id. A rate of `None` removes that quota.
+    /// Sets client quotas of an entity, such as a user or a client id. A rate of `None` removes
+    /// that quota.
     pub async fn set_quotas(
         &self,
         entity: &QuotaEntity,
@@ -257,7 +268,9 @@ impl Admin {
         .map(drop)
     }
 
-    /// Sends a request to the controller, and fails if any part of the response has an error. `subject` names the request's target in that error, and `error_message` finds the broker's text for it.
+    /// Sends a request to the controller, and fails if any part of the response has an error.
+    /// `subject` names the request's target in that error, and `error_message` finds the broker's
+    /// text for it.
     async fn send_to_controller<R: Request + Send + Sync>(
         &self,
         request: R,

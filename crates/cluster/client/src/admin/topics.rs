@@ -127,7 +127,8 @@ impl Admin {
         outcome
     }
 
-    /// Raises the number of a topic's partitions to `partition_count`, and drops the topic's cached metadata.
+    /// Raises the number of a topic's partitions to `partition_count`, and drops the topic's cached
+    /// metadata.
     #[env::boxed]
     pub async fn create_partitions(
         &self,
@@ -161,7 +162,8 @@ impl Admin {
         outcome
     }
 
-    /// Deletes a partition's records before the offset `before`, or all of them if it is `None`. Returns the new log start offset.
+    /// Deletes a partition's records before the offset `before`, or all of them if it is `None`.
+    /// Returns the new log start offset.
     #[env::boxed]
     pub async fn delete_records(
         &self,
@@ -206,7 +208,8 @@ fn topic_subject(topic: &str) -> String {
     format!("topic '{topic}'")
 }
 
-/// Turns the code `UnknownTopicOrPartition` into an error that is not retried. Passes every other code.
+/// Turns the code `UnknownTopicOrPartition` into an error that is not retried. Passes every other
+/// code.
 fn fail_if_unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
     match wire::ErrorCode::from_wire(code) {
         wire::ErrorCode::UnknownTopicOrPartition => Err(ClientError::UnknownTopic {

@@ -1,13 +1,13 @@
 //! Chooses the node that a client asks for metadata.
 //!
-//! A client stays with one node, so that it sees its own changes. It moves on if the metadata keeps proving stale, because a node
-//! that is cut off from its cluster names the old leaders for ever.
+//! A client stays with one node, so that it sees its own changes. It moves on if the metadata keeps
+//! proving stale, because a node that is cut off from its cluster names the old leaders for ever.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// The client switches nodes after failures have continued for this long. A failover ends much sooner, and switching earlier
-/// could pick the node that has failed.
+/// The client switches nodes after failures have continued for this long. A failover ends much
+/// sooner, and switching earlier could pick the node that has failed.
 const SWITCH_BROKER_AFTER: Duration = Duration::from_secs(10);
 
 /// Failures that are further apart than this count as separate series.
@@ -34,7 +34,9 @@ impl BrokerRotation {
         self.preferred = Some(address.to_owned());
     }
 
-    /// Orders the broker `addresses` to request metadata from, with the preferred one first. Moves on to the next broker if failures that suggest stale metadata have continued for [`SWITCH_BROKER_AFTER`].
+    /// Orders the broker `addresses` to request metadata from, with the preferred one first. Moves
+    /// on to the next broker if failures that suggest stale metadata have continued for
+    /// [`SWITCH_BROKER_AFTER`].
     pub(super) fn order_addresses(&mut self, mut addresses: Vec<String>) -> Vec<String> {
         let current = addresses
             .iter()

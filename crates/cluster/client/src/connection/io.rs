@@ -1,6 +1,7 @@
 //! The two tasks of a connection: one writes frames, the other reads them.
 //!
-//! The task that fails first stores the reason in `close_reason` and ends. The other one ends because their shared queue or the socket closes.
+//! The task that fails first stores the reason in `close_reason` and ends. The other one ends
+//! because their shared queue or the socket closes.
 
 use std::io::{self, IoSlice};
 use std::sync::{Arc, OnceLock};
@@ -23,7 +24,8 @@ const READ_STEP: usize = 256 * 1024;
 /// Free bytes in the buffer before each read. Most responses fit.
 const READ_MIN: usize = 8 * 1024;
 
-/// Resolves `address`, connects to the first of its IP addresses that accepts, and does the TLS handshake if `net` has TLS.
+/// Resolves `address`, connects to the first of its IP addresses that accepts, and does the TLS
+/// handshake if `net` has TLS.
 pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientError> {
     let resolve_error = |reason: String| ClientError::Resolve {
         address: address.to_owned(),
@@ -57,7 +59,9 @@ pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientEr
     Err(last_error)
 }
 
-/// The writer task of a connection: writes queued request frames until the queue closes or the socket fails. Passes each request's waiter to the reader task through `in_flight` first, so that no response arrives before its waiter.
+/// The writer task of a connection: writes queued request frames until the queue closes or the
+/// socket fails. Passes each request's waiter to the reader task through `in_flight` first, so that
+/// no response arrives before its waiter.
 pub(super) async fn write_requests(
     mut socket: WriteHalf<Stream>,
     mut outgoing: mpsc::Receiver<OutgoingRequest>,
@@ -125,7 +129,8 @@ async fn write_all(socket: &mut WriteHalf<Stream>, pieces: Vec<Bytes>) -> io::Re
     socket.flush().await
 }
 
-/// The reader task of a connection: passes responses to their waiters until the socket closes or the peer breaks the protocol. Then stores why in `close_reason`.
+/// The reader task of a connection: passes responses to their waiters until the socket closes or
+/// the peer breaks the protocol. Then stores why in `close_reason`.
 pub(super) async fn run_reader(
     mut socket: ReadHalf<Stream>,
     mut in_flight: mpsc::Receiver<Waiter>,
@@ -137,7 +142,8 @@ pub(super) async fn run_reader(
     // Dropping the queue drops its waiters. Their callers then read `close_reason`.
 }
 
-/// Reads response frames and passes each to its waiter in `in_flight`, until the socket closes or fails. Returns why the connection has ended.
+/// Reads response frames and passes each to its waiter in `in_flight`, until the socket closes or
+/// fails. Returns why the connection has ended.
 async fn read_responses(
     socket: &mut ReadHalf<Stream>,
     in_flight: &mut mpsc::Receiver<Waiter>,
@@ -166,7 +172,8 @@ async fn read_responses(
     }
 }
 
-/// Passes every complete response in `buffer` to the caller that waits for it. `Err` says why the connection has to end.
+/// Passes every complete response in `buffer` to the caller that waits for it. `Err` says why the
+/// connection has to end.
 fn dispatch_responses(
     buffer: &mut BytesMut,
     in_flight: &mut mpsc::Receiver<Waiter>,
@@ -180,7 +187,8 @@ fn dispatch_responses(
     Ok(())
 }
 
-/// Passes a response to the oldest waiting caller. Fails if their correlation ids differ, or if nobody waits.
+/// Passes a response to the oldest waiting caller. Fails if their correlation ids differ, or if
+/// nobody waits.
 fn dispatch_response(
     response: Bytes,
     in_flight: &mut mpsc::Receiver<Waiter>,

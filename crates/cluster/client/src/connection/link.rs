@@ -1,4 +1,5 @@
-//! The handle of the two tasks that own a socket. It encodes a request, queues it and decodes the response.
+//! The handle of the two tasks that own a socket. It encodes a request, queues it and decodes the
+//! response.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,7 +35,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Connects to `address`, through an in-process pipe if the broker runs in this process. Starts the connection's writer and reader tasks.
+    /// Connects to `address`, through an in-process pipe if the broker runs in this process. Starts
+    /// the connection's writer and reader tasks.
     pub(super) async fn open(
         env: &Env,
         address: &str,
@@ -92,7 +94,8 @@ impl Link {
             })
     }
 
-    /// Sends a request and returns the frame of the response, without its length. A timeout closes the connection.
+    /// Sends a request and returns the frame of the response, without its length. A timeout closes
+    /// the connection.
     pub(super) async fn round_trip<R: Request>(
         &self,
         request: &R,
@@ -129,7 +132,8 @@ impl Link {
         })
     }
 
-    /// Decodes the response to a request of type `R`. An error names the broker's address and the API.
+    /// Decodes the response to a request of type `R`. An error names the broker's address and the
+    /// API.
     pub(super) fn decode<R: Request>(
         &self,
         frame: Bytes,

@@ -1,4 +1,5 @@
-//! The client's side of SASL. When a login expires, the broker closes the connection, and a new one logs in.
+//! The client's side of SASL. When a login expires, the broker closes the connection, and a new one
+//! logs in.
 
 use access::Credential;
 use access::scram::{Mechanism, ScramClientFirst};
@@ -16,14 +17,16 @@ use crate::options::Login;
 const SASL_API_VERSION: i16 = 1;
 
 impl Login {
-    /// Authenticates a new connection with SASL: the handshake, then PLAIN, OAUTHBEARER or SCRAM. Returns the user's credential after SCRAM, and `None` otherwise.
+    /// Authenticates a new connection with SASL: the handshake, then PLAIN, OAUTHBEARER or SCRAM.
+    /// Returns the user's credential after SCRAM, and `None` otherwise.
     pub(super) async fn authenticate(
         &self,
         env: &Env,
         link: &Link,
         versions: &Versions,
     ) -> Result<Option<Credential>, ClientError> {
-        // Check the version first, because an older broker would close the connection without an error.
+        // Check the version first, because an older broker would close the connection without an
+        // error.
         let key = ApiKey::SaslAuthenticate;
         if let Err(broker_versions @ Some(_)) =
             versions.highest_common(key, &(SASL_API_VERSION..=SASL_API_VERSION))
@@ -91,7 +94,8 @@ impl Login {
             )
             .ok_or_else(bad_server_proof)?;
         let server_final = self.send_sasl_message(link, proof.message).await?;
-        // SCRAM is mutual: the server's final message must have the signature that the client expects.
+        // SCRAM is mutual: the server's final message must have the signature that the client
+        // expects.
         if proof.expected_server_final.matches(&server_final) {
             Ok(Some(proof.credential))
         } else {

@@ -35,7 +35,8 @@ impl Versions {
         self.features.get(name).copied()
     }
 
-    /// The highest version in `client_versions` that the broker supports. `Err` has the broker's range, or `None` if it lacks the API.
+    /// The highest version in `client_versions` that the broker supports. `Err` has the broker's
+    /// range, or `None` if it lacks the API.
     pub(super) fn highest_common(
         &self,
         key: ApiKey,
@@ -67,7 +68,8 @@ impl Versions {
     }
 }
 
-/// Requests the broker's API versions, and repeats the request in a lower version if the broker rejects ours.
+/// Requests the broker's API versions, and repeats the request in a lower version if the broker
+/// rejects ours.
 pub(super) async fn negotiate(link: &Link, timeout: Duration) -> Result<Versions, ClientError> {
     let request = ApiVersionsRequest {
         client_software_name: Str::from_static(wire::WALSER),
@@ -116,7 +118,8 @@ pub(super) async fn negotiate(link: &Link, timeout: Duration) -> Result<Versions
     }
 }
 
-/// Decodes an ApiVersions response in `version`. A response with `UnsupportedVersion` is always in version 0. Bytes that cannot be decoded mean that the peer is no Kafka broker.
+/// Decodes an ApiVersions response in `version`. A response with `UnsupportedVersion` is always in
+/// version 0. Bytes that cannot be decoded mean that the peer is no Kafka broker.
 fn decode_api_versions(
     link: &Link,
     frame: Bytes,

@@ -18,7 +18,9 @@ use crate::metadata::TopicPartition;
 use crate::offsets::Isolation;
 use crate::producer::record::RecordHeader;
 
-/// Decodes the fetched batches in `bytes`, appends their visible records to `records`, and moves the position past them. After an error, the position is at the damaged batch, and the records before it have been appended.
+/// Decodes the fetched batches in `bytes`, appends their visible records to `records`, and moves
+/// the position past them. After an error, the position is at the damaged batch, and the records
+/// before it have been appended.
 pub(super) fn decode_batches(
     options: &ConsumerOptions,
     topic_partition: &TopicPartition,
@@ -73,7 +75,8 @@ pub(super) fn decode_batches(
     Ok(())
 }
 
-/// Decodes one batch out of the fetched `bytes`, and appends its records from `position` on. Returns about how much memory the batch's records take.
+/// Decodes one batch out of the fetched `bytes`, and appends its records from `position` on.
+/// Returns about how much memory the batch's records take.
 fn decode_batch(
     options: &ConsumerOptions,
     topic_partition: &TopicPartition,
@@ -131,7 +134,8 @@ pub struct AbortFilter<'a> {
 }
 
 impl<'a> AbortFilter<'a> {
-    /// Creates a filter that hides the `aborted` transactions of one Fetch response. With `ReadUncommitted`, it hides none.
+    /// Creates a filter that hides the `aborted` transactions of one Fetch response. With
+    /// `ReadUncommitted`, it hides none.
     #[must_use]
     pub fn new(isolation: Isolation, aborted: &'a [AbortedTransaction]) -> Self {
         let mut upcoming: Vec<_> = match isolation {
@@ -145,7 +149,9 @@ impl<'a> AbortFilter<'a> {
         }
     }
 
-    /// Whether a consumer sees the batch: false for control batches and batches of aborted transactions. Call it for every batch, in order, because it tracks where those transactions begin and end.
+    /// Whether a consumer sees the batch: false for control batches and batches of aborted
+    /// transactions. Call it for every batch, in order, because it tracks where those transactions
+    /// begin and end.
     pub fn is_visible(&mut self, batch: &Batch<'_>) -> bool {
         let last_offset = batch.header.last_offset().0;
         while let Some(transaction) = self

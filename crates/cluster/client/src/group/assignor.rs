@@ -17,7 +17,9 @@ pub struct Subscriber {
     pub topics: Vec<Arc<str>>,
 }
 
-/// Kafka's range assignor: splits each topic's partitions into consecutive ranges over its subscribers. Returns the partitions of each member, by member id. Members without partitions are included.
+/// Kafka's range assignor: splits each topic's partitions into consecutive ranges over its
+/// subscribers. Returns the partitions of each member, by member id. Members without partitions are
+/// included.
 #[must_use]
 pub fn range_assignment(
     subscribers: &[Subscriber],

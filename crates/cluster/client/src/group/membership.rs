@@ -46,7 +46,8 @@ pub(super) enum MembershipLoss {
     Rebalance,
     /// The group removed this member, which may join again.
     Evicted,
-    /// The coordinator rejects this member permanently: another member has its instance id, or it has no permission to read in this group.
+    /// The coordinator rejects this member permanently: another member has its instance id, or it
+    /// has no permission to read in this group.
     Rejected(ClientError),
 }
 
@@ -135,7 +136,8 @@ impl Membership {
         }
     }
 
-    /// Joins the group, starts the heartbeats, and returns the assigned partitions. Retries until the rebalance timeout has passed.
+    /// Joins the group, starts the heartbeats, and returns the assigned partitions. Retries until
+    /// the rebalance timeout has passed.
     pub(super) async fn join(
         &mut self,
         topics: &[Arc<str>],
@@ -176,7 +178,8 @@ impl Membership {
         }
     }
 
-    /// Makes one attempt to join: sends JoinGroup, computes the assignment if this member leads, and sends SyncGroup.
+    /// Makes one attempt to join: sends JoinGroup, computes the assignment if this member leads,
+    /// and sends SyncGroup.
     async fn join_once(&mut self, topics: &[Arc<str>]) -> Result<Vec<TopicPartition>, ClientError> {
         let subscription = ConsumerProtocolSubscription {
             topics: topics.iter().map(|topic| Str::from(&**topic)).collect(),
@@ -206,7 +209,8 @@ impl Membership {
 
         let timeout = self.options.rebalance_timeout + JOIN_TIMEOUT_MARGIN;
         let response = self.session.send_to_coordinator(&request, timeout).await?;
-        // Store the id before the error is checked, because `MemberIdRequired` comes with the id to retry with.
+        // Store the id before the error is checked, because `MemberIdRequired` comes with the id to
+        // retry with.
         if !response.member_id.is_empty() {
             self.session.member_id = response.member_id.deep_copy();
         }
@@ -223,7 +227,8 @@ impl Membership {
         self.sync(assignments).await
     }
 
-    /// Computes every member's assignment with the range assignor, as the group's leader, and encodes it for SyncGroup.
+    /// Computes every member's assignment with the range assignor, as the group's leader, and
+    /// encodes it for SyncGroup.
     async fn assign(
         &self,
         join_response: &JoinGroupResponse,
@@ -294,7 +299,8 @@ impl Membership {
         Ok(assignments)
     }
 
-    /// Sends SyncGroup, and returns this member's partitions. `assignments` is empty unless this member leads.
+    /// Sends SyncGroup, and returns this member's partitions. `assignments` is empty unless this
+    /// member leads.
     async fn sync(
         &self,
         assignments: Vec<SyncGroupRequestAssignment>,
@@ -353,7 +359,8 @@ impl Membership {
             .collect())
     }
 
-    /// Commits the positions as this member. If the error means that the member has to rejoin, records that for the next poll.
+    /// Commits the positions as this member. If the error means that the member has to rejoin,
+    /// records that for the next poll.
     pub(super) async fn commit(
         &self,
         positions: &[(TopicPartition, PartitionState)],
@@ -382,7 +389,8 @@ impl Membership {
         result
     }
 
-    /// Stops the heartbeats and sends LeaveGroup. A static member sends none, so that it keeps its partitions over a restart.
+    /// Stops the heartbeats and sends LeaveGroup. A static member sends none, so that it keeps its
+    /// partitions over a restart.
     pub(super) async fn leave(&mut self) -> Result<(), ClientError> {
         self.stop_heartbeat();
         let was_member = std::mem::take(&mut self.joined);
@@ -414,7 +422,8 @@ impl Membership {
             .check_error_code::<LeaveGroupRequest>(response.error_code)
     }
 
-    /// Starts the task that sends heartbeats. It stores in `loss` why the member has to rejoin, and ends once the member is out of the group.
+    /// Starts the task that sends heartbeats. It stores in `loss` why the member has to rejoin, and
+    /// ends once the member is out of the group.
     fn start_heartbeat(&mut self) {
         let session = self.session.clone();
         let loss = self.loss.clone();
@@ -432,7 +441,8 @@ impl Membership {
                     continue;
                 };
 
-                // Heartbeats continue during a rebalance, because the consumer is a member until it rejoins.
+                // Heartbeats continue during a rebalance, because the consumer is a member until it
+                // rejoins.
                 let is_member = matches!(reason, MembershipLoss::Rebalance);
                 *loss.lock() = Some(reason);
                 if !is_member {
@@ -475,8 +485,8 @@ impl MemberSession {
         result
     }
 
-    /// Turns an error code of the response to `R` into an error. Forgets the cached coordinator if the code says that it has
-    /// moved.
+    /// Turns an error code of the response to `R` into an error. Forgets the cached coordinator if
+    /// the code says that it has moved.
     fn check_error_code<R: Request>(&self, code: i16) -> Result<(), ClientError> {
         let code = ErrorCode::from_wire(code);
         if matches!(

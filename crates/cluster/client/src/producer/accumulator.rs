@@ -68,7 +68,8 @@ impl Accumulator {
         }
     }
 
-    /// Adds a record to the partition's open batch, or to a new one if that is full. The batch keeps the record's `reservation` of buffer memory until it has been sent.
+    /// Adds a record to the partition's open batch, or to a new one if that is full. The batch
+    /// keeps the record's `reservation` of buffer memory until it has been sent.
     pub(super) fn push(
         &self,
         record: &NewRecord,
@@ -128,7 +129,8 @@ impl Accumulator {
         }
     }
 
-    /// Makes the open batch leave without lingering. Returns the receiver for the last batch's result, or `None` if the partition never had a batch.
+    /// Makes the open batch leave without lingering. Returns the receiver for the last batch's
+    /// result, or `None` if the partition never had a batch.
     pub(super) fn flush(&self) -> Option<OutcomeReceiver> {
         let mut state = self.state.lock();
         let last_outcome = state.last_outcome.clone()?;
@@ -139,7 +141,8 @@ impl Accumulator {
         Some(last_outcome)
     }
 
-    /// Takes the next batch that need not linger: the oldest full one, or the open one after a flush.
+    /// Takes the next batch that need not linger: the oldest full one, or the open one after a
+    /// flush.
     fn take_ready(&self) -> Option<Batch> {
         let mut state = self.state.lock();
         if let Some(batch) = state.full.pop_front() {
@@ -152,7 +155,8 @@ impl Accumulator {
         None
     }
 
-    /// Waits for the next batch to send: a full or flushed one at once, or else the open one after `linger`.
+    /// Waits for the next batch to send: a full or flushed one at once, or else the open one after
+    /// `linger`.
     async fn next_batch(&self, linger: Duration) -> Batch {
         loop {
             if let Some(batch) = self.take_ready() {
@@ -187,7 +191,8 @@ pub(super) struct Sender {
     shared_producer_id: OnceCell<(ProducerId, ProducerEpoch)>,
 }
 
-/// The producer id and epoch under which a partition's batches are sent, and the next sequence number.
+/// The producer id and epoch under which a partition's batches are sent, and the next sequence
+/// number.
 #[derive(Clone, Copy, Debug)]
 struct SequenceState {
     id: ProducerId,
@@ -221,7 +226,8 @@ impl Sender {
         &self.cluster
     }
 
-    /// The sending task of one partition: sends its batches one at a time, for as long as the producer lives, and reports each result to the waiting callers.
+    /// The sending task of one partition: sends its batches one at a time, for as long as the
+    /// producer lives, and reports each result to the waiting callers.
     pub(super) async fn run(self: Arc<Self>, accumulator: Arc<Accumulator>) {
         let mut sequence_state = None;
         let mut id_scope = ProducerIdScope::Shared;
@@ -247,9 +253,11 @@ impl Sender {
         }
     }
 
-    /// Sends one batch until it is acknowledged, fails with an error that is not retriable, or times out.
+    /// Sends one batch until it is acknowledged, fails with an error that is not retriable, or
+    /// times out.
     ///
-    /// `sequence_state` and `id_scope` belong to the partition and outlive the batch. Clearing `sequence_state` makes the next attempt take a producer id and start at sequence 0.
+    /// `sequence_state` and `id_scope` belong to the partition and outlive the batch. Clearing
+    /// `sequence_state` makes the next attempt take a producer id and start at sequence 0.
     async fn send_batch(
         &self,
         topic_partition: &TopicPartition,
@@ -323,7 +331,8 @@ impl Sender {
                 }
             }
 
-            // It is unknown which sequence number the broker expects next, so later batches need a new producer id.
+            // It is unknown which sequence number the broker expects next, so later batches need a
+            // new producer id.
             if may_be_written {
                 *sequence_state = None;
                 *id_scope = ProducerIdScope::Dedicated;
@@ -332,7 +341,9 @@ impl Sender {
         }
     }
 
-    /// Returns the producer id and epoch for a partition's batches. Normally all partitions share one, which is requested on first use. A partition whose sequence numbers are broken gets a new, dedicated one.
+    /// Returns the producer id and epoch for a partition's batches. Normally all partitions share
+    /// one, which is requested on first use. A partition whose sequence numbers are broken gets a
+    /// new, dedicated one.
     async fn producer_id(
         &self,
         scope: ProducerIdScope,

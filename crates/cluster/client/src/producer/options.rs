@@ -33,7 +33,8 @@ pub struct ProducerOptions {
     pub batch_bytes: usize,
     /// Limit on the size of a record.
     pub record_bytes_max: usize,
-    /// Bytes of unacknowledged records, beyond which [`Producer::send`](crate::Producer::send) waits.
+    /// Bytes of unacknowledged records, beyond which [`Producer::send`](crate::Producer::send)
+    /// waits.
     pub buffer_bytes: u32,
     /// How long a batch is retried, counted from its first attempt.
     pub delivery_timeout: Duration,

@@ -26,7 +26,8 @@ struct StickyPartition {
 }
 
 impl Partitioner {
-    /// Chooses the partition of a record: by the hash of its key, or else the topic's sticky partition. That one is replaced at random once it has received a batch's worth of bytes.
+    /// Chooses the partition of a record: by the hash of its key, or else the topic's sticky
+    /// partition. That one is replaced at random once it has received a batch's worth of bytes.
     pub(super) fn choose(
         &self,
         record: &NewRecord,

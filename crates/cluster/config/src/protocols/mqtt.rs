@@ -54,13 +54,15 @@ pub struct MqttConfig {
 }
 
 impl MqttConfig {
-    /// The `max.message.bytes` with which a topic takes packets of this size. A record adds the client id and other headers.
+    /// The `max.message.bytes` with which a topic takes packets of this size. A record adds the
+    /// client id and other headers.
     #[must_use]
     pub fn batch_bytes_for(packet_bytes: u32) -> u32 {
         packet_bytes.saturating_add(64 << 10)
     }
 
-    /// The `max.message.bytes` that a mapped topic needs, if `mqtt.max.packet.bytes` was raised above its default.
+    /// The `max.message.bytes` that a mapped topic needs, if `mqtt.max.packet.bytes` was raised
+    /// above its default.
     #[must_use]
     pub fn raised_batch_bytes(&self) -> Option<u32> {
         const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
@@ -138,13 +140,14 @@ impl MqttConfig {
         }
     }
 
-    /// All topic mappings, the longest prefix first. The last one is the default, with the empty prefix.
+    /// All topic mappings, the longest prefix first. The last one is the default, with the empty
+    /// prefix.
     pub fn mapping_rules(&self) -> impl Iterator<Item = &MqttMappingRule> {
         self.rules.iter().chain([&self.default_rule])
     }
 
-    /// The mapping with the longest prefix that matches an MQTT topic name. For a topic filter, that is the narrowest mapping that
-    /// covers all names which the filter matches.
+    /// The mapping with the longest prefix that matches an MQTT topic name. For a topic filter,
+    /// that is the narrowest mapping that covers all names which the filter matches.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> &MqttMappingRule {
         self.rules
@@ -153,8 +156,8 @@ impl MqttConfig {
             .unwrap_or(&self.default_rule)
     }
 
-    /// Converts an MQTT topic name to its routing key at AMQP's exchange `amq.topic`. `None` if `mqtt.amq.topic.filters` does not match
-    /// the name, or if it is too long for a routing key.
+    /// Converts an MQTT topic name to its routing key at AMQP's exchange `amq.topic`. `None` if
+    /// `mqtt.amq.topic.filters` does not match the name, or if it is too long for a routing key.
     #[must_use]
     pub fn routing_key_of(&self, mqtt_topic: &str) -> Option<String> {
         let is_bridged = self
@@ -164,8 +167,8 @@ impl MqttConfig {
         (is_bridged && mqtt_topic.len() <= u8::MAX.into()).then(|| swap_separators(mqtt_topic))
     }
 
-    /// Converts a routing key at AMQP's exchange `amq.topic` to its MQTT topic name. `None` if that is no valid name, or if
-    /// `mqtt.amq.topic.filters` does not match it.
+    /// Converts a routing key at AMQP's exchange `amq.topic` to its MQTT topic name. `None` if that
+    /// is no valid name, or if `mqtt.amq.topic.filters` does not match it.
     #[must_use]
     pub fn mqtt_topic_of_routing_key(&self, key: &str) -> Option<String> {
         if self.exchange_filters.is_empty() {
@@ -181,7 +184,8 @@ impl MqttConfig {
     }
 }
 
-/// Swaps slashes and dots. RabbitMQ converts between MQTT topic names and routing keys in the same way.
+/// Swaps slashes and dots. RabbitMQ converts between MQTT topic names and routing keys in the same
+/// way.
 fn swap_separators(text: &str) -> String {
     let swap = |character| match character {
         '/' => '.',
@@ -195,8 +199,8 @@ fn is_valid_log_topic(name: &str) -> bool {
     metadata::check_topic_name(name).is_ok() && !name.starts_with("__")
 }
 
-/// Whether `text`, which follows an equals sign, is a topic name and then a space, a semicolon or the like. That suggests two mappings
-/// with another separator than a comma.
+/// Whether `text`, which follows an equals sign, is a topic name and then a space, a semicolon or
+/// the like. That suggests two mappings with another separator than a comma.
 fn has_wrong_separator(text: &str) -> bool {
     let is_separator =
         |character: char| character.is_whitespace() || ";|，；、".contains(character);
@@ -205,7 +209,9 @@ fn has_wrong_separator(text: &str) -> bool {
         .is_some_and(|(topic, _)| is_valid_log_topic(topic))
 }
 
-/// Parses one `PREFIX=TOPIC` of `mqtt.rules`, which maps a prefix of MQTT topics to a Kafka topic. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must differ from those of the `earlier` mappings and of the default. The error says what was expected.
+/// Parses one `PREFIX=TOPIC` of `mqtt.rules`, which maps a prefix of MQTT topics to a Kafka topic.
+/// `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must differ
+/// from those of the `earlier` mappings and of the default. The error says what was expected.
 fn parse_rule(
     item: &str,
     earlier: &[MqttMappingRule],

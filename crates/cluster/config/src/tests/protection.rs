@@ -1,4 +1,5 @@
-//! No setting that protects something is accepted in silence, and no front end asks for less than Kafka's.
+//! No setting that protects something is accepted in silence, and no front end asks for less than
+//! Kafka's.
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Hides the delayed records of a produced batch.
 //!
-//! The batch keeps its producer, its sequence numbers and all its records. So the log checks duplicates and
-//! transactions as for any other batch.
+//! The batch keeps its producer, its sequence numbers and all its records. So the log checks
+//! duplicates and transactions as for any other batch.
 
 use records::id::ORIGINAL_ID_HEADER;
 use records::stamps::{AUTHOR_HEADER, write_record};
@@ -40,11 +40,15 @@ pub enum DelayError {
     Unwritable(String),
 }
 
-/// Rewrites a produced batch so that the records with a delay header are hidden from consumers until they are due. Returns the batch to store in place of `bytes`, or an error with the index of the offending record.
+/// Rewrites a produced batch so that the records with a delay header are hidden from consumers
+/// until they are due. Returns the batch to store in place of `bytes`, or an error with the index
+/// of the offending record.
 ///
-/// `None` if no record has to change. Also `None` if `bytes` is not one valid batch that decompresses to at most `section_bytes_max`: the log rejects that with its own errors.
+/// `None` if no record has to change. Also `None` if `bytes` is not one valid batch that
+/// decompresses to at most `section_bytes_max`: the log rejects that with its own errors.
 ///
-/// A delayed record keeps its author (the user that produced it): `batch_author`, or else its header [`AUTHOR_HEADER`]. No record keeps that header.
+/// A delayed record keeps its author (the user that produced it): `batch_author`, or else its
+/// header [`AUTHOR_HEADER`]. No record keeps that header.
 pub fn hide_delayed_records(
     bytes: &[u8],
     now: Timestamp,
@@ -68,7 +72,8 @@ pub fn hide_delayed_records(
         return Ok(None);
     }
 
-    // Invariant: `rewritten` has the converted form of `section[..copied_up_to]`. It stays empty until a record changes.
+    // Invariant: `rewritten` has the converted form of `section[..copied_up_to]`. It stays empty
+    // until a record changes.
     let mut rewritten = Vec::new();
     let mut copied_up_to = 0;
     let mut position = 0;
@@ -104,7 +109,8 @@ pub fn hide_delayed_records(
         }
 
         let author = batch_author.or(author_header.and_then(|(_, value)| value));
-        // Drop the old message id. Otherwise a deduplicating consumer would skip a reminder that it has scheduled again.
+        // Drop the old message id. Otherwise a deduplicating consumer would skip a reminder that it
+        // has scheduled again.
         let removed_headers: &[&str] = if has_id_from_earlier_delivery(&record, now) {
             &[DELIVER_AT, DELIVER_AFTER, AUTHOR_HEADER, ORIGINAL_ID_HEADER]
         } else {
@@ -136,7 +142,9 @@ pub fn hide_delayed_records(
         .map_err(|error| (0, DelayError::Unwritable(error.to_string())))
 }
 
-/// Whether the broker added the record's message id header when it delivered the record after an earlier delay. The broker puts that header directly before a [`DELIVER_AT`] header, whose time has passed.
+/// Whether the broker added the record's message id header when it delivered the record after an
+/// earlier delay. The broker puts that header directly before a [`DELIVER_AT`] header, whose time
+/// has passed.
 fn has_id_from_earlier_delivery(record: &Record<'_>, now: Timestamp) -> bool {
     let mut is_from_delivery = false;
     let mut follows_id = false;
@@ -153,7 +161,8 @@ fn has_id_from_earlier_delivery(record: &Record<'_>, now: Timestamp) -> bool {
 
 /// Reads a record's delay header, and returns the delivery time if that is after `now`.
 ///
-/// A time in the past does not count. So a consumer can send a delivered record again with one more header.
+/// A time in the past does not count. So a consumer can send a delivered record again with one more
+/// header.
 fn parse_due_time(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, DelayError> {
     let mut due_at = None;
     for (name, value) in record.headers {

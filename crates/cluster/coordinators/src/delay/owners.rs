@@ -1,6 +1,7 @@
 //! Tracks which user owns each half record or recall, to enforce per-user limits.
 //!
-//! Snapshots name no owners. A new leader reads them from the log once the limit is near, in the order of the keys.
+//! Snapshots name no owners. A new leader reads them from the log once the limit is near, in the
+//! order of the keys.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -43,9 +44,12 @@ impl<K: Copy + Ord> EntryOwners<K> {
         (self.unread_from, Bound::Unbounded)
     }
 
-    /// Whether the user `owner` may add one more entry (an uncommitted transactional message, or a cancellation of a delayed one) while `used` of the partition's `max` entries are taken.
+    /// Whether the user `owner` may add one more entry (an uncommitted transactional message, or a
+    /// cancellation of a delayed one) while `used` of the partition's `max` entries are taken.
     ///
-    /// Near the limit, that depends on how many entries the user has. A new leader does not know the owners yet. So this first reads the owners of some `unread_keys` from the log, with `read_owner`. The keys must ascend.
+    /// Near the limit, that depends on how many entries the user has. A new leader does not know
+    /// the owners yet. So this first reads the owners of some `unread_keys` from the log, with
+    /// `read_owner`. The keys must ascend.
     pub fn is_within_user_limit(
         &mut self,
         owner: &str,

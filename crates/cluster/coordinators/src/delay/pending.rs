@@ -1,8 +1,8 @@
-//! Hidden records that a producer can still change: half records, which wait for a commit or a rollback, and
-//! recalls of delayed records.
+//! Hidden records that a producer can still change: half records, which wait for a commit or a
+//! rollback, and recalls of delayed records.
 //!
-//! Invariant: the state is the result of all [`PendingMessageChange`]s of the log, in order. The leader applies a note when it
-//! appends it, so the first end of a half record is its only one.
+//! Invariant: the state is the result of all [`PendingMessageChange`]s of the log, in order. The
+//! leader applies a note when it appends it, so the first end of a half record is its only one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,7 +13,8 @@ use super::limits::{ENDS_REMEMBERED, HALVES_MAX, RECALLS_MAX};
 use super::owners::EntryOwners;
 use crate::schema::cursor::Reader;
 
-/// A change to a half record (a RocketMQ transactional message that awaits its commit or rollback), or the recall of a delayed record. It is stored as a hidden record.
+/// A change to a half record (a RocketMQ transactional message that awaits its commit or rollback),
+/// or the recall of a delayed record. It is stored as a hidden record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PendingMessageChange {
     /// This record is a half record, and is first checked at this time.
@@ -51,7 +52,9 @@ pub struct PendingMessages {
 }
 
 impl PendingMessages {
-    /// Applies the change that is stored at `offset`. It opens or ends a half record (an uncommitted transactional message), or counts one check-back, in which the broker asks the producer for its outcome. Or it recalls a delayed record, which cancels the delivery.
+    /// Applies the change that is stored at `offset`. It opens or ends a half record (an
+    /// uncommitted transactional message), or counts one check-back, in which the broker asks the
+    /// producer for its outcome. Or it recalls a delayed record, which cancels the delivery.
     pub fn apply(&mut self, change: PendingMessageChange, offset: Offset) {
         match change {
             PendingMessageChange::Half(due) => {
@@ -67,7 +70,8 @@ impl PendingMessages {
             PendingMessageChange::Ended(half_offset, outcome) => {
                 self.remove_half_record(half_offset);
                 self.half_owners.remove(half_offset);
-                // Remember the latest outcomes, so that a repeated commit or rollback can be confirmed.
+                // Remember the latest outcomes, so that a repeated commit or rollback can be
+                // confirmed.
                 self.recent_outcomes.truncate(ENDS_REMEMBERED - 1);
                 self.recent_outcomes.push_front((half_offset, outcome));
             }
@@ -75,7 +79,8 @@ impl PendingMessages {
         }
     }
 
-    /// Whether the partition's limits allow `change`. They cover half records (uncommitted transactional messages) and recalls (cancelled deliveries of delayed records).
+    /// Whether the partition's limits allow `change`. They cover half records (uncommitted
+    /// transactional messages) and recalls (cancelled deliveries of delayed records).
     #[must_use]
     pub fn has_capacity_for(&self, change: PendingMessageChange) -> bool {
         match change {
@@ -85,9 +90,12 @@ impl PendingMessages {
         }
     }
 
-    /// Whether `change` keeps the user `owner` within its per-user limit. One limit covers half records (uncommitted transactional messages), the other recalls (cancelled deliveries of delayed records).
+    /// Whether `change` keeps the user `owner` within its per-user limit. One limit covers half
+    /// records (uncommitted transactional messages), the other recalls (cancelled deliveries of
+    /// delayed records).
     ///
-    /// A new leader does not know who owns the existing entries. `read_owner` reads the owner of the record at an offset from the log.
+    /// A new leader does not know who owns the existing entries. `read_owner` reads the owner of
+    /// the record at an offset from the log.
     pub fn is_within_user_limit(
         &mut self,
         change: PendingMessageChange,
@@ -127,7 +135,9 @@ impl PendingMessages {
         }
     }
 
-    /// Counts the change at `offset` against the per-user limit of `owner`, if it added a half record (an uncommitted transactional message) or a recall (the cancelled delivery of a delayed record).
+    /// Counts the change at `offset` against the per-user limit of `owner`, if it added a half
+    /// record (an uncommitted transactional message) or a recall (the cancelled delivery of a
+    /// delayed record).
     pub fn charge_to_user(&mut self, change: PendingMessageChange, offset: Offset, owner: &str) {
         match change {
             PendingMessageChange::Half(_) => self.half_owners.insert(offset, owner),
@@ -205,16 +215,19 @@ impl PendingMessages {
         }
     }
 
-    /// Moves the next check of an open half record to the time in `key`, and adds `added_checks` to its number of checks.
+    /// Moves the next check of an open half record to the time in `key`, and adds `added_checks` to
+    /// its number of checks.
     fn reschedule_check(&mut self, key: FiringKey, added_checks: i16) {
         if let Some(checks) = self.check_count(key.original_offset) {
             self.insert_half_record(key, checks.saturating_add(added_checks));
         }
     }
 
-    /// Encodes the half records (uncommitted transactional messages) and the recalls (cancelled deliveries of delayed records) for a snapshot.
+    /// Encodes the half records (uncommitted transactional messages) and the recalls (cancelled
+    /// deliveries of delayed records) for a snapshot.
     ///
-    /// Each entry has a due time, an offset, and how often the broker has asked the producer for the outcome. A count of -1 marks a recall.
+    /// Each entry has a due time, an offset, and how often the broker has asked the producer for
+    /// the outcome. A count of -1 marks a recall.
     pub(super) fn snapshot_fields(&self) -> impl Iterator<Item = i64> {
         let halves = self
             .half_records
@@ -229,9 +242,12 @@ impl PendingMessages {
             .flatten()
     }
 
-    /// Decodes the half records (uncommitted transactional messages) and the recalls (cancelled deliveries of delayed records) at the end of the snapshot at `snapshot_offset`. `None` if an entry is malformed.
+    /// Decodes the half records (uncommitted transactional messages) and the recalls (cancelled
+    /// deliveries of delayed records) at the end of the snapshot at `snapshot_offset`. `None` if an
+    /// entry is malformed.
     ///
-    /// Each entry has a due time, an offset, and how often the broker has asked the producer for the outcome. A negative count marks a recall.
+    /// Each entry has a due time, an offset, and how often the broker has asked the producer for
+    /// the outcome. A negative count marks a recall.
     pub(super) fn decode(
         reader: &mut Reader<'_>,
         snapshot_offset: Offset,

@@ -1,8 +1,11 @@
 //! Selects the timers to handle next, in order and within a memory budget.
 //!
-//! The driver asks for an offset range, offers every timer that it finds there, and repeats that until there is no range left. It then appends the selected timers. If a read or an append fails, the [`DelayTimers`] no longer match the log and have to be loaded again.
+//! The driver asks for an offset range, offers every timer that it finds there, and repeats that
+//! until there is no range left. It then appends the selected timers. If a read or an append fails,
+//! the [`DelayTimers`] no longer match the log and have to be loaded again.
 //!
-//! Invariant: the selection is a prefix of the waiting timers in its order. So one checkpoint covers any prefix of the selection, and nothing that still waits.
+//! Invariant: the selection is a prefix of the waiting timers in its order. So one checkpoint
+//! covers any prefix of the selection, and nothing that still waits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -46,7 +49,8 @@ struct Candidate<T> {
 pub struct TimerSelection<'a, T> {
     timers: &'a mut DelayTimers,
     action: TimerAction,
-    /// The spans still to visit, each as its lowest rank and its index. The next span is the last element.
+    /// The spans still to visit, each as its lowest rank and its index. The next span is the last
+    /// element.
     unvisited_spans: Vec<(FiringKey, usize)>,
     current_span_index: usize,
     /// Only timers of a lower rank are selected. The bound is lowered when the budget is used up.
@@ -70,9 +74,12 @@ impl TimerAction {
 }
 
 impl<'a, T> TimerSelection<'a, T> {
-    /// Begins to select the delayed records that `action` applies to: those that are due (`Fire`), or those below an offset, which have to be copied to the end of the log (`Move`). The selection takes at most `memory_bytes_max`, or a single record.
+    /// Begins to select the delayed records that `action` applies to: those that are due (`Fire`),
+    /// or those below an offset, which have to be copied to the end of the log (`Move`). The
+    /// selection takes at most `memory_bytes_max`, or a single record.
     ///
-    /// A rank is the sort key of the selection: the due time for `Fire`, the offset for `Move`. Only ranks below `rank_limit` qualify. A span is an offset range with delayed records.
+    /// A rank is the sort key of the selection: the due time for `Fire`, the offset for `Move`.
+    /// Only ranks below `rank_limit` qualify. A span is an offset range with delayed records.
     pub fn new(
         timers: &'a mut DelayTimers,
         action: TimerAction,
@@ -108,7 +115,9 @@ impl<'a, T> TimerSelection<'a, T> {
         }
     }
 
-    /// The next offset range of the log whose delayed records the caller has to read and pass to `offer`. `None` once no remaining span (offset range with delayed records) sorts before `rank_limit`.
+    /// The next offset range of the log whose delayed records the caller has to read and pass to
+    /// `offer`. `None` once no remaining span (offset range with delayed records) sorts before
+    /// `rank_limit`.
     pub fn next_range(&mut self) -> Option<Range<Offset>> {
         (_, self.current_span_index) = self
             .unvisited_spans
@@ -128,9 +137,11 @@ impl<'a, T> TimerSelection<'a, T> {
         self.timers.pending.is_recalled(timer.key)
     }
 
-    /// Considers one delayed record (`timer`) for the next batch to deliver or to move. `load` returns the record's content and its size in bytes.
+    /// Considers one delayed record (`timer`) for the next batch to deliver or to move. `load`
+    /// returns the record's content and its size in bytes.
     ///
-    /// The batch takes the records that sort first, up to its memory limit. Any other record is put back into its span (offset range with waiting records) for a later batch.
+    /// The batch takes the records that sort first, up to its memory limit. Any other record is put
+    /// back into its span (offset range with waiting records) for a later batch.
     pub fn offer(&mut self, timer: DelayTimer, load: impl FnOnce() -> (T, usize)) {
         if self.timers.is_done(timer) {
             return;
@@ -171,9 +182,12 @@ impl<'a, T> TimerSelection<'a, T> {
         }
     }
 
-    /// Ends the selection, and returns the selected delayed records in order. From now on, [`DelayTimers`] counts them as done.
+    /// Ends the selection, and returns the selected delayed records in order. From now on,
+    /// [`DelayTimers`] counts them as done.
     ///
-    /// Each comes with the checkpoint to store with its copy. That checkpoint says that this record and all earlier ones of the selection are done. For delivery (`Fire`) it names the last due time, and for a `Move` the last offset.
+    /// Each comes with the checkpoint to store with its copy. That checkpoint says that this record
+    /// and all earlier ones of the selection are done. For delivery (`Fire`) it names the last due
+    /// time, and for a `Move` the last offset.
     #[must_use]
     pub fn finish(self) -> Vec<SelectedTimer<T>> {
         let TimerSelection {

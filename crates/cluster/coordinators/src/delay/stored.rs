@@ -1,8 +1,8 @@
 //! Hidden records in a log: how they are written, found, and left out for consumers.
 //!
-//! An unused attribute bit flags a batch with hidden records. In such a batch, a record is hidden if its last
-//! header is [`HIDDEN_HEADER`]. The header's value is a kind and big-endian numbers; docs/design/delayed-delivery.md
-//! has the table. Records of an unknown kind stay hidden.
+//! An unused attribute bit flags a batch with hidden records. In such a batch, a record is hidden
+//! if its last header is [`HIDDEN_HEADER`]. The header's value is a kind and big-endian numbers;
+//! docs/design/delayed-delivery.md has the table. Records of an unknown kind stay hidden.
 
 use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::{
@@ -18,12 +18,14 @@ use super::selection::{SelectedTimer, TimerAction};
 use super::timers::{DelayTimer, DelayTimers, TimerCheckpoint};
 use crate::schema::cursor::Reader;
 
-/// The name of the header that hides a record from consumers. Its value is called the label. Without an author, this header is no longer than the one it replaces.
+/// The name of the header that hides a record from consumers. Its value is called the label.
+/// Without an author, this header is no longer than the one it replaces.
 pub(crate) const HIDDEN_HEADER: &str = "walser-held";
 
 const HAS_HIDDEN_ATTRIBUTE: i16 = 1 << 14;
 
-/// A record whose author is denied waits for a second, and then twice as long each time, up to this.
+/// A record whose author is denied waits for a second, and then twice as long each time, up to
+/// this.
 const POSTPONED_MS_MAX: i64 = 600_000;
 
 const KIND_WAITING: u8 = 0;
@@ -90,9 +92,11 @@ impl RecordContent {
         }
     }
 
-    /// Copies the delayed record at `offset` out of its batch, without the header that hides it. Also returns the size of the copy in memory.
+    /// Copies the delayed record at `offset` out of its batch, without the header that hides it.
+    /// Also returns the size of the copy in memory.
     ///
-    /// The copy gets the message id that the record has here, so that the id does not depend on where and when a leader delivers it.
+    /// The copy gets the message id that the record has here, so that the id does not depend on
+    /// where and when a leader delivers it.
     #[must_use]
     pub fn copy_delayed(
         record: &Record<'_>,
@@ -107,7 +111,9 @@ impl RecordContent {
         let content =
             RecordContent::with_message_id(record, &[HIDDEN_HEADER], message_id.as_deref());
 
-        // The hiding header's value has the kind, the due time and, once the record was moved, its original offset. After them come the number of postponed deliveries and the user that produced the record.
+        // The hiding header's value has the kind, the due time and, once the record was moved, its
+        // original offset. After them come the number of postponed deliveries and the user that
+        // produced the record.
         let author_fields = match hidden_label(record).and_then(<[u8]>::split_first) {
             Some((&KIND_WAITING, rest)) => rest.get(size_of::<i64>()..),
             Some((&KIND_MOVED, rest)) => rest.get(2 * size_of::<i64>()..),
@@ -157,7 +163,9 @@ impl RecordContent {
         RecordContent::with_message_id(record, names, None)
     }
 
-    /// Encodes the key, value and headers of `record`, leaving out `removed_headers` and adding a header with `message_id`. The header count includes one more header, which the caller appends when it writes the record.
+    /// Encodes the key, value and headers of `record`, leaving out `removed_headers` and adding a
+    /// header with `message_id`. The header count includes one more header, which the caller
+    /// appends when it writes the record.
     fn with_message_id(
         record: &Record<'_>,
         removed_headers: &[&str],
@@ -192,7 +200,8 @@ impl RecordContent {
         RecordContent::new(bytes)
     }
 
-    /// Appends the record to the records section of a batch, with `header_name` and `header_value` as its last header.
+    /// Appends the record to the records section of a batch, with `header_name` and `header_value`
+    /// as its last header.
     pub(super) fn write_with_header(
         &self,
         section: &mut Vec<u8>,
@@ -240,7 +249,8 @@ fn encode_label(kind: u8, numbers: &[i64]) -> Vec<u8> {
         .collect()
 }
 
-/// The value of the header that hides a newly produced delayed record: its due time and, if it has an author (the user that produced it), a count of postponements and that author.
+/// The value of the header that hides a newly produced delayed record: its due time and, if it has
+/// an author (the user that produced it), a count of postponements and that author.
 pub(super) fn waiting_label(due: Timestamp, author: Option<&[u8]>) -> Vec<u8> {
     let mut label = encode_label(KIND_WAITING, &[due.0]);
     if let Some(author) = author {
@@ -273,7 +283,8 @@ pub(super) enum BatchVisibility {
     HasHidden,
 }
 
-/// Builds a batch from a header and an uncompressed records section. `visibility` sets the attribute bit that tells readers to look for records that are hidden from consumers.
+/// Builds a batch from a header and an uncompressed records section. `visibility` sets the
+/// attribute bit that tells readers to look for records that are hidden from consumers.
 pub(super) fn assemble_batch(
     mut header: BatchHeader,
     section: &[u8],
@@ -292,7 +303,8 @@ pub(super) fn assemble_batch(
     )?)
 }
 
-/// Iterates over the records in the uncompressed records `section` of a batch, each with its encoded bytes.
+/// Iterates over the records in the uncompressed records `section` of a batch, each with its
+/// encoded bytes.
 pub(super) fn records_with_bytes<'a>(
     batch: &Batch<'_>,
     section: &'a [u8],
@@ -308,7 +320,8 @@ pub(super) fn records_with_bytes<'a>(
     })
 }
 
-/// Calls `visit` for each record of the batch that is hidden from consumers. These are delayed records, and the broker's bookkeeping about them. A record of an unknown kind is skipped.
+/// Calls `visit` for each record of the batch that is hidden from consumers. These are delayed
+/// records, and the broker's bookkeeping about them. A record of an unknown kind is skipped.
 pub fn for_each_hidden_record(
     batch: &Batch<'_>,
     mut visit: impl FnMut(HiddenRecord<'_>),
@@ -334,9 +347,12 @@ pub fn for_each_hidden_record(
     Ok(())
 }
 
-/// Decodes a record that a header hides from consumers. The header's value begins with the kind of the record. `None` if the record is visible, malformed or of an unknown kind.
+/// Decodes a record that a header hides from consumers. The header's value begins with the kind of
+/// the record. `None` if the record is visible, malformed or of an unknown kind.
 ///
-/// It is a delayed record, a checkpoint that says which of those are delivered, a snapshot of all that wait, or a change to a transactional or cancelled message. `stored_bytes` is about what the record takes in the log.
+/// It is a delayed record, a checkpoint that says which of those are delivered, a snapshot of all
+/// that wait, or a change to a transactional or cancelled message. `stored_bytes` is about what the
+/// record takes in the log.
 fn parse_hidden_record(
     record: Record<'_>,
     offset: Offset,
@@ -347,7 +363,8 @@ fn parse_hidden_record(
     match kind {
         KIND_WAITING | KIND_MOVED => {
             let due = Timestamp(reader.i64().ok()?);
-            // A record that was copied to the end of the log keeps its original offset, which orders records with equal due times.
+            // A record that was copied to the end of the log keeps its original offset, which
+            // orders records with equal due times.
             let original_offset = if kind == KIND_MOVED {
                 Offset(reader.i64().ok()?)
             } else {
@@ -378,7 +395,9 @@ fn parse_hidden_record(
     }
 }
 
-/// Parses a stored change to a half record (an uncommitted transactional message): its creation, a check-back with its producer, or its outcome. Also parses a recall, which cancels the delivery of a delayed record. `None` if `kind` is unknown or the fields are malformed.
+/// Parses a stored change to a half record (an uncommitted transactional message): its creation, a
+/// check-back with its producer, or its outcome. Also parses a recall, which cancels the delivery
+/// of a delayed record. `None` if `kind` is unknown or the fields are malformed.
 fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<PendingMessageChange> {
     match kind {
         KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64().ok()?))),
@@ -413,9 +432,12 @@ pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
         .is_some_and(|stored_label| stored_label.starts_with(&encode_label(KIND_WAITING, &[due.0])))
 }
 
-/// Builds a batch that stores `change` in a record that is hidden from consumers. The change concerns a half record (an uncommitted transactional message), or cancels the delivery of a delayed record.
+/// Builds a batch that stores `change` in a record that is hidden from consumers. The change
+/// concerns a half record (an uncommitted transactional message), or cancels the delivery of a
+/// delayed record.
 ///
-/// For a new half record, `record` is the message, and is itself the hidden record. For any other change, `record` is a message to deliver now, and follows as a visible copy.
+/// For a new half record, `record` is the message, and is itself the hidden record. For any other
+/// change, `record` is a message to deliver now, and follows as a visible copy.
 pub fn build_change_batch(
     change: PendingMessageChange,
     record: Option<&Record<'_>>,
@@ -463,8 +485,9 @@ pub fn build_change_batch(
     )
 }
 
-/// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed the others. The result is
-/// empty if no record is left. Also returns how many bytes had to be decompressed.
+/// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed
+/// the others. The result is empty if no record is left. Also returns how many bytes had to be
+/// decompressed.
 pub fn strip_hidden_records(
     batch: &Batch<'_>,
     from: Offset,
@@ -472,7 +495,9 @@ pub fn strip_hidden_records(
     filter_records(batch, from, |record| hidden_label(record).is_none())
 }
 
-/// Rebuilds a batch with only the records at or after `from` that `is_visible` accepts, as if compaction had removed the others. The result is empty if no record is left. Also returns how many bytes had to be decompressed.
+/// Rebuilds a batch with only the records at or after `from` that `is_visible` accepts, as if
+/// compaction had removed the others. The result is empty if no record is left. Also returns how
+/// many bytes had to be decompressed.
 pub fn filter_records(
     batch: &Batch<'_>,
     from: Offset,
@@ -505,7 +530,10 @@ pub fn filter_records(
     Ok((visible, section.len()))
 }
 
-/// Builds a batch that moves a consumer past a batch whose records are all hidden from it, such as delayed records. It is a commit marker at the hidden batch's last offset, from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any record.
+/// Builds a batch that moves a consumer past a batch whose records are all hidden from it, such as
+/// delayed records. It is a commit marker at the hidden batch's last offset, from a producer that
+/// does not exist. An empty batch would not do, because several clients fail on a response without
+/// any record.
 pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, BatchRewriteError> {
     let marker = EndTxnMarker {
         committed: true,
@@ -528,9 +556,13 @@ pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, B
     )
 }
 
-/// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them from that slice. `None` if the slice is empty.
+/// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them
+/// from that slice. `None` if the slice is empty.
 ///
-/// With `Fire`, the records are due, so the copies are visible. A record whose delivery was postponed stays hidden, with its new due time. With `Move`, the copies only move to the end of the log, and stay hidden. A hidden checkpoint in the same batch says that the originals are done.
+/// With `Fire`, the records are due, so the copies are visible. A record whose delivery was
+/// postponed stays hidden, with its new due time. With `Move`, the copies only move to the end of
+/// the log, and stay hidden. A hidden checkpoint in the same batch says that the originals are
+/// done.
 pub fn build_next_batch(
     selected_timers: &mut &[SelectedTimer<RecordContent>],
     action: TimerAction,
@@ -638,7 +670,8 @@ fn encode_hidden_record(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     section
 }
 
-/// The header of a batch that the broker writes itself, without a producer. The offset, the leader epoch, the length and the checksum are filled in later.
+/// The header of a batch that the broker writes itself, without a producer. The offset, the leader
+/// epoch, the length and the checksum are filled in later.
 fn broker_batch_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHeader {
     BatchHeader {
         base_offset: Offset::ZERO,

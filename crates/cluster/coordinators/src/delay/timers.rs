@@ -1,12 +1,15 @@
 //! Which timers of a log are done, and where the others are.
 //!
-//! The log holds the timers. This machine holds only spans: offset ranges, each with the earliest key in it.
-//! So its memory does not grow with the number of timers.
+//! The log holds the timers. This machine holds only spans: offset ranges, each with the earliest
+//! key in it. So its memory does not grow with the number of timers.
 //!
 //! Invariants:
-//! - a timer is done exactly if a [`TimerCheckpoint`] covers it, and the order in which checkpoints are applied does not matter;
-//! - every timer below `scanned_end` that is not done lies in a span whose `earliest_key` is not above its key;
-//! - spans are sorted and do not overlap. A span may hold no waiting timer any more; a selection then removes it.
+//! - a timer is done exactly if a [`TimerCheckpoint`] covers it, and the order in which checkpoints
+//!   are applied does not matter;
+//! - every timer below `scanned_end` that is not done lies in a span whose `earliest_key` is not
+//!   above its key;
+//! - spans are sorted and do not overlap. A span may hold no waiting timer any more; a selection
+//!   then removes it.
 
 use std::ops::Range;
 
@@ -30,8 +33,8 @@ pub struct DelayTimer {
 
 /// A checkpoint: all timers below an offset and up to a key are done.
 ///
-/// A key alone would not do: a timer with an earlier key can still arrive, from a transaction that ends late
-/// or after the clock was set back.
+/// A key alone would not do: a timer with an earlier key can still arrive, from a transaction that
+/// ends late or after the clock was set back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimerCheckpoint {
     /// Exclusive.
@@ -48,7 +51,8 @@ pub(super) struct TimerSpan {
     pub end: Offset,
     pub earliest_key: FiringKey,
     pub bytes: u64,
-    /// How many of its timers are not done. `None` for a span from a snapshot, which does not store the number.
+    /// How many of its timers are not done. `None` for a span from a snapshot, which does not store
+    /// the number.
     pub timer_count: Option<i64>,
 }
 
@@ -116,7 +120,8 @@ impl TimerSpan {
         });
     }
 
-    /// Extends this offset range with timers to also cover `other`. The timer count is unknown if either count is.
+    /// Extends this offset range with timers to also cover `other`. The timer count is unknown if
+    /// either count is.
     fn merge(&mut self, other: TimerSpan) {
         self.start = self.start.min(other.start);
         self.end = self.end.max(other.end);
@@ -150,9 +155,11 @@ impl DelayTimers {
         self.scanned_end
     }
 
-    /// Adds the next delayed record of the log to the spans, which are the offset ranges where such records wait. The records of one batch share a span, because they are read together.
+    /// Adds the next delayed record of the log to the spans, which are the offset ranges where such
+    /// records wait. The records of one batch share a span, because they are read together.
     ///
-    /// Ignores a record that is already delivered, or that is below `scanned_end`, up to which the log was read before.
+    /// Ignores a record that is already delivered, or that is below `scanned_end`, up to which the
+    /// log was read before.
     pub fn add(&mut self, timer: DelayTimer, batch_base_offset: Offset) {
         if timer.offset < self.scanned_end || self.is_done(timer) {
             return;
@@ -180,7 +187,9 @@ impl DelayTimers {
         self.scanned_end = self.scanned_end.max(end);
     }
 
-    /// Applies a checkpoint, which says that the delayed records below an offset and up to a due time are done. One checkpoint covers another if it includes all of its records. Only those that no other covers are kept.
+    /// Applies a checkpoint, which says that the delayed records below an offset and up to a due
+    /// time are done. One checkpoint covers another if it includes all of its records. Only those
+    /// that no other covers are kept.
     pub fn apply_checkpoint(&mut self, checkpoint: TimerCheckpoint) {
         if self
             .checkpoints
@@ -193,7 +202,8 @@ impl DelayTimers {
         self.checkpoints
             .retain(|applied| !checkpoint.covers(*applied));
         self.checkpoints.push(checkpoint);
-        // Every timer below the offset is done, whatever its due time. So no span (offset range with waiting timers) is needed there.
+        // Every timer below the offset is done, whatever its due time. So no span (offset range
+        // with waiting timers) is needed there.
         if checkpoint.last_key == FiringKey::MAX {
             self.spans.retain(|span| span.end > checkpoint.end_offset);
             if let Some(first_span) = self.spans.first_mut() {
@@ -220,10 +230,13 @@ impl DelayTimers {
         self.spans.iter().map(|span| span.start..span.end)
     }
 
-    /// Whether the delayed record with this due time and offset can still be waiting for its delivery. An earlier leader's clock may have been ahead, so this also checks the stored delivery checkpoints.
+    /// Whether the delayed record with this due time and offset can still be waiting for its
+    /// delivery. An earlier leader's clock may have been ahead, so this also checks the stored
+    /// delivery checkpoints.
     #[must_use]
     pub fn has_yet_to_fire(&self, key: FiringKey, now: Timestamp) -> bool {
-        // A checkpoint with `FiringKey::MAX` stands for moved or deleted records, not for delivered ones.
+        // A checkpoint with `FiringKey::MAX` stands for moved or deleted records, not for delivered
+        // ones.
         let has_fired = |checkpoint: &TimerCheckpoint| {
             key.original_offset < checkpoint.end_offset
                 && (key..FiringKey::MAX).contains(&checkpoint.last_key)
@@ -233,7 +246,8 @@ impl DelayTimers {
             && !self.checkpoints.iter().any(has_fired)
     }
 
-    /// Forgets the recalls (cancelled deliveries) of delayed records that no longer wait. The caller must have added all records that were moved to the end of the log.
+    /// Forgets the recalls (cancelled deliveries) of delayed records that no longer wait. The
+    /// caller must have added all records that were moved to the end of the log.
     pub fn forget_recalls(&mut self) {
         let earliest_key =
             std::cell::LazyCell::new(|| self.spans.iter().map(|span| span.earliest_key).min());
@@ -266,7 +280,9 @@ impl DelayTimers {
         below.fold(0, |sum, span| sum.saturating_add(span.bytes))
     }
 
-    /// Counts the delayed records that are not done. `read_timers` must visit the timers in an offset range of the log. It is called once for each span (offset range with timers) that came from a snapshot, because such a span has no count.
+    /// Counts the delayed records that are not done. `read_timers` must visit the timers in an
+    /// offset range of the log. It is called once for each span (offset range with timers) that
+    /// came from a snapshot, because such a span has no count.
     pub fn count_waiting<E>(
         &mut self,
         mut read_timers: impl FnMut(Range<Offset>, &mut dyn FnMut(DelayTimer)) -> Result<(), E>,
@@ -297,7 +313,9 @@ impl DelayTimers {
         self.spans.len()
     }
 
-    /// Bounds the memory for spans, the offset ranges in which delayed records wait. Merges the adjacent pairs that cover at most the median number of offsets, which removes at least a quarter of the spans.
+    /// Bounds the memory for spans, the offset ranges in which delayed records wait. Merges the
+    /// adjacent pairs that cover at most the median number of offsets, which removes at least a
+    /// quarter of the spans.
     fn merge_adjacent_spans(&mut self) {
         let pairs = self.spans.iter().zip(self.spans.iter().skip(1));
         let mut widths: Vec<i64> = pairs.map(|(left, right)| right.end - left.start).collect();
@@ -312,9 +330,12 @@ impl DelayTimers {
         });
     }
 
-    /// Encodes the state of the partition's delayed records as big-endian `i64`s, so that the next leader need not read the whole log.
+    /// Encodes the state of the partition's delayed records as big-endian `i64`s, so that the next
+    /// leader need not read the whole log.
     ///
-    /// First come the offset up to which the log was read, and two counts. Then come the checkpoints that say which records are done, and the spans (offset ranges) where the others wait. Last come the uncommitted transactional messages and the cancelled deliveries.
+    /// First come the offset up to which the log was read, and two counts. Then come the
+    /// checkpoints that say which records are done, and the spans (offset ranges) where the others
+    /// wait. Last come the uncommitted transactional messages and the cancelled deliveries.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let count = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
@@ -348,9 +369,12 @@ impl DelayTimers {
         fields.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
-    /// Decodes the state of a partition's delayed records from the snapshot at `snapshot_offset`. `None` if it is malformed, refers to offsets after itself, or has spans out of order.
+    /// Decodes the state of a partition's delayed records from the snapshot at `snapshot_offset`.
+    /// `None` if it is malformed, refers to offsets after itself, or has spans out of order.
     ///
-    /// `scanned_end` is the offset up to which the log was read. The checkpoints say which records are done, and the spans are the offset ranges where the others wait. `pending` has the uncommitted transactional messages and the cancelled deliveries.
+    /// `scanned_end` is the offset up to which the log was read. The checkpoints say which records
+    /// are done, and the spans are the offset ranges where the others wait. `pending` has the
+    /// uncommitted transactional messages and the cancelled deliveries.
     #[must_use]
     pub fn from_snapshot(snapshot: &[u8], snapshot_offset: Offset) -> Option<DelayTimers> {
         let mut reader = Reader::new(snapshot);

@@ -7,7 +7,8 @@ use super::member::protocols_size;
 use super::state::GroupState;
 
 impl Group {
-    /// Asserts the invariants of a classic group: its counters match its members, its state is consistent, and every wait has a timer.
+    /// Asserts the invariants of a classic group: its counters match its members, its state is
+    /// consistent, and every wait has a timer.
     pub(crate) fn assert_invariants(&self) {
         let id = &self.id;
         let waiting_joins = self

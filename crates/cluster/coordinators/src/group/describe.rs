@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Group {
-    /// Describes a classic group and its members. As in Kafka, the description has the last assignments during a rebalance, but no protocol and no metadata.
+    /// Describes a classic group and its members. As in Kafka, the description has the last
+    /// assignments during a rebalance, but no protocol and no metadata.
     pub(crate) fn describe(&self) -> GroupDescription {
         let is_stable = self.state == GroupState::Stable;
         let protocol = self.protocol_name.as_deref();
@@ -44,7 +45,9 @@ impl Group {
         }
     }
 
-    /// The group's entry in a `ListGroups` response. A group of RocketMQ consumers shows as a stable classic group. In a share group, the RocketMQ clients that consume its queues (observers) count as members.
+    /// The group's entry in a `ListGroups` response. A group of RocketMQ consumers shows as a
+    /// stable classic group. In a share group, the RocketMQ clients that consume its queues
+    /// (observers) count as members.
     pub(crate) fn to_listed_group(&self) -> ListedGroup {
         let rocketmq_count = self
             .rocketmq_members
@@ -84,7 +87,9 @@ impl Group {
         }
     }
 
-    /// Sums up which topics and filters the members subscribe to, and how the members differ in them. Only RocketMQ clients have filters. Those that consume share-group queues are observers: they are listed with the group, but are not its members.
+    /// Sums up which topics and filters the members subscribe to, and how the members differ in
+    /// them. Only RocketMQ clients have filters. Those that consume share-group queues are
+    /// observers: they are listed with the group, but are not its members.
     pub(crate) fn summarize_subscriptions(&self) -> GroupSubscriptions {
         let topic_sets: BTreeSet<BTreeSet<&str>> =
             match (self.active_rocketmq_members(), &self.managed) {

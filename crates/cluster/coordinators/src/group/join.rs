@@ -1,8 +1,9 @@
 //! Joins of new members, of members that rejoin, and of static members that restarted.
 //!
-//! A new dynamic member first gets an id and stays pending until it joins with that id, so that clients
-//! that retry leave no dead members behind (KIP-394). A static member that joins without a member id
-//! takes over the membership of its instance id, and the previous holder is fenced (KIP-345).
+//! A new dynamic member first gets an id and stays pending until it joins with that id, so that
+//! clients that retry leave no dead members behind (KIP-394). A static member that joins without a
+//! member id takes over the membership of its instance id, and the previous holder is fenced
+//! (KIP-345).
 
 use super::Group;
 use super::context::Context;
@@ -17,7 +18,9 @@ use crate::timers::{Timer, TimerKey};
 use std::sync::Arc;
 
 impl Group {
-    /// Handles a JoinGroup request: checks the group's limits and the member's protocols, then adds or updates the member. The reply goes to `token`, possibly only when the rebalance completes. The caller has checked the group id and the session timeout.
+    /// Handles a JoinGroup request: checks the group's limits and the member's protocols, then adds
+    /// or updates the member. The reply goes to `token`, possibly only when the rebalance
+    /// completes. The caller has checked the group id and the session timeout.
     pub(crate) fn join(
         &mut self,
         context: &mut Context<'_>,
@@ -35,7 +38,8 @@ impl Group {
         }
 
         if !self.has_capacity_for_member(context, &request.member_id) {
-            // A member that finds the group full is removed, so the rebalance may no longer have to wait for it.
+            // A member that finds the group full is removed, so the rebalance may no longer have to
+            // wait for it.
             self.remove_member(context, &request.member_id, GroupError::GroupMaxSizeReached);
             reject_join(context, token, GroupError::GroupMaxSizeReached, "");
             return self.complete_if_all_joined(context);
@@ -55,8 +59,8 @@ impl Group {
         }
     }
 
-    /// Whether the group stays within its limit on metadata bytes if the request's protocols replace those that the member
-    /// offered before.
+    /// Whether the group stays within its limit on metadata bytes if the request's protocols
+    /// replace those that the member offered before.
     fn has_capacity_for_metadata(&self, request: &JoinRequest) -> bool {
         let member = self.members.get(request.member_id.as_str()).or_else(|| {
             let id = self.static_members.get(request.instance_id.as_deref()?)?;
@@ -67,7 +71,8 @@ impl Group {
             <= limits::GROUP_METADATA_BYTES_MAX
     }
 
-    /// Whether the member may join under `group.max.size`: it is counted already, or the group is not full.
+    /// Whether the member may join under `group.max.size`: it is counted already, or the group is
+    /// not full.
     fn has_capacity_for_member(&self, context: &Context<'_>, member_id: &str) -> bool {
         let member = self.members.get(member_id);
         let size_max = usize::try_from(context.config.group_size_max)
@@ -86,7 +91,8 @@ impl Group {
         }
     }
 
-    /// Handles a join without a member id: generates one, then adds a member, adds a pending member, or replaces a static member.
+    /// Handles a join without a member id: generates one, then adds a member, adds a pending
+    /// member, or replaces a static member.
     fn join_new_member(
         &mut self,
         context: &mut Context<'_>,
@@ -114,7 +120,8 @@ impl Group {
         }
     }
 
-    /// Reserves `member_id` for one session timeout, and tells the client to join again with it (KIP-394).
+    /// Reserves `member_id` for one session timeout, and tells the client to join again with it
+    /// (KIP-394).
     fn add_pending_member(
         &mut self,
         context: &mut Context<'_>,
@@ -138,7 +145,9 @@ impl Group {
         self.pending_members.insert(member_id, timer);
     }
 
-    /// Handles a JoinGroup request with a member id, from a pending member (KIP-394) or from one that is in the group. An unchanged member may get the current generation again. Any other join leads to a rebalance.
+    /// Handles a JoinGroup request with a member id, from a pending member (KIP-394) or from one
+    /// that is in the group. An unchanged member may get the current generation again. Any other
+    /// join leads to a rebalance.
     fn join_existing_member(
         &mut self,
         context: &mut Context<'_>,
@@ -186,7 +195,8 @@ impl Group {
             GroupState::Stable if has_same_protocols && !self.is_leader(member_id) => {
                 self.reply_with_current_generation(context, token, member_id, Vec::new());
             }
-            // The leader rejoins to cause a rebalance, for example because a topic has more partitions.
+            // The leader rejoins to cause a rebalance, for example because a topic has more
+            // partitions.
             GroupState::PreparingRebalance
             | GroupState::CompletingRebalance
             | GroupState::Stable => {
@@ -199,7 +209,8 @@ impl Group {
         }
     }
 
-    /// Adds a new member, whose JoinGroup request then waits for the other members. Starts a rebalance or continues the current one.
+    /// Adds a new member, whose JoinGroup request then waits for the other members. Starts a
+    /// rebalance or continues the current one.
     fn add_member(
         &mut self,
         context: &mut Context<'_>,
@@ -240,7 +251,9 @@ impl Group {
         self.rebalance_or_complete(context);
     }
 
-    /// Updates a member from its JoinGroup request, which then waits for the rebalance. An earlier join that still waits is failed, because it came over a connection that the member has closed.
+    /// Updates a member from its JoinGroup request, which then waits for the rebalance. An earlier
+    /// join that still waits is failed, because it came over a connection that the member has
+    /// closed.
     fn rejoin(&mut self, context: &mut Context<'_>, token: RequestToken, request: JoinRequest) {
         let Some(mut member) = self.members.remove(request.member_id.as_str()) else {
             return;
@@ -264,7 +277,9 @@ impl Group {
         self.members.insert(Arc::clone(&member.id), member);
     }
 
-    /// Gives a new member id to a static member that joined without one, and fences the waiting requests of the old id (KIP-345). A stable group needs no rebalance if its protocol stays the same.
+    /// Gives a new member id to a static member that joined without one, and fences the waiting
+    /// requests of the old id (KIP-345). A stable group needs no rebalance if its protocol stays
+    /// the same.
     fn replace_static_member(
         &mut self,
         context: &mut Context<'_>,
@@ -341,7 +356,9 @@ impl Group {
         }
     }
 
-    /// Replies to the JoinGroup request of a static member that returned without a rebalance. If it leads the group, it must not assign again: versions with `skip_assignment` say so, older ones name its former member id as the leader.
+    /// Replies to the JoinGroup request of a static member that returned without a rebalance. If it
+    /// leads the group, it must not assign again: versions with `skip_assignment` say so, older
+    /// ones name its former member id as the leader.
     fn reply_to_static_member(
         &mut self,
         context: &mut Context<'_>,
@@ -372,7 +389,8 @@ impl Group {
         context.reply(token, GroupReply::Join(Ok(response)));
     }
 
-    /// Replies to a JoinGroup request with the current generation, without a rebalance. `members` is empty unless the member leads the group.
+    /// Replies to a JoinGroup request with the current generation, without a rebalance. `members`
+    /// is empty unless the member leads the group.
     fn reply_with_current_generation(
         &self,
         context: &mut Context<'_>,
@@ -403,7 +421,8 @@ impl Group {
         }
     }
 
-    /// All members with their metadata under the chosen protocol, for the leader's JoinGroup response.
+    /// All members with their metadata under the chosen protocol, for the leader's JoinGroup
+    /// response.
     pub(super) fn members_for_leader(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol_name.as_deref();
         self.members

@@ -17,7 +17,8 @@ pub(crate) struct ClassicMember {
     pub(super) rebalance_timeout_ms: i32,
     pub(super) protocols: Vec<Protocol>,
     pub(super) assignment: Arc<[u8]>,
-    /// The member has not got its first generation yet. It sends no heartbeats, so its join has a timeout.
+    /// The member has not got its first generation yet. It sends no heartbeats, so its join has a
+    /// timeout.
     pub(super) is_new: bool,
     pub(super) waiting_join: Option<RequestToken>,
     pub(super) waiting_sync: Option<RequestToken>,
@@ -55,7 +56,8 @@ pub(crate) fn keep_first_of_each_name(protocols: &mut Vec<Protocol>) {
     protocols.retain(|protocol| names.insert(Arc::clone(&protocol.name)));
 }
 
-/// Generates a member id of the form `{prefix}-{uuid}`. The UUID consists of the `random` bits, with the version (4) and the variant of a random UUID.
+/// Generates a member id of the form `{prefix}-{uuid}`. The UUID consists of the `random` bits,
+/// with the version (4) and the variant of a random UUID.
 pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
     const VERSION_MASK: u128 = 0xf << 76;
     const VARIANT_MASK: u128 = 0b11 << 62;

@@ -1,7 +1,8 @@
 //! Changes a group between the classic protocol and a managed one. The offsets stay.
 //!
-//! A conversion may take several batches, so a crash can leave the records of both forms. The classic record decides: an upgrade
-//! deletes it last, and a downgrade writes it first. A replay that finds both forms keeps the classic one.
+//! A conversion may take several batches, so a crash can leave the records of both forms. The
+//! classic record decides: an upgrade deletes it last, and a downgrade writes it first. A replay
+//! that finds both forms keeps the classic one.
 
 use super::Group;
 use super::context::Context;
@@ -15,7 +16,8 @@ use crate::schema::group_metadata::group_key;
 use std::sync::Arc;
 
 impl Group {
-    /// Converts a classic group to a managed one (with server-side assignment) of `group_type`, keeping its members and offsets. Fails if the members cannot be converted.
+    /// Converts a classic group to a managed one (with server-side assignment) of `group_type`,
+    /// keeping its members and offsets. Fails if the members cannot be converted.
     pub(crate) fn upgrade_to_managed(
         &mut self,
         context: &mut Context<'_>,
@@ -34,7 +36,8 @@ impl Group {
             managed.adopt_classic_members(context, view, &self.to_metadata(), protocols)?;
         }
 
-        // The classic record is deleted last: after a crash in between, a replay keeps the classic form.
+        // The classic record is deleted last: after a crash in between, a replay keeps the classic
+        // form.
         context.effects.records.extend(managed.to_records());
         context.append_record(self.to_tombstone());
         self.fail_waiting_requests(
@@ -47,7 +50,8 @@ impl Group {
         Ok(())
     }
 
-    /// Converts a consumer group (KIP-848) to a classic one if only classic members are left and the migration policy allows it.
+    /// Converts a consumer group (KIP-848) to a classic one if only classic members are left and
+    /// the migration policy allows it.
     pub(crate) fn downgrade_if_all_classic(
         &mut self,
         context: &mut Context<'_>,
@@ -65,7 +69,9 @@ impl Group {
         }
     }
 
-    /// Converts a managed group (one with server-side assignment) to a classic one. Does nothing if its members are not ready for that, or if it would exceed a classic group's limits on members or record size.
+    /// Converts a managed group (one with server-side assignment) to a classic one. Does nothing if
+    /// its members are not ready for that, or if it would exceed a classic group's limits on
+    /// members or record size.
     pub(crate) fn downgrade_to_classic(&mut self, context: &mut Context<'_>, view: &ClusterView) {
         let Some(metadata) = self
             .managed
@@ -86,7 +92,8 @@ impl Group {
         let Some(managed) = self.managed.take_if(|_| fits) else {
             return;
         };
-        // The classic record comes first: after a crash in between, a replay keeps the classic form.
+        // The classic record comes first: after a crash in between, a replay keeps the classic
+        // form.
         context.effects.records.extend(
             record
                 .into_iter()

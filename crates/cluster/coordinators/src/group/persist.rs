@@ -1,7 +1,7 @@
 //! Converts a group to and from its record.
 //!
-//! The record has the metadata of the chosen protocol only. After a restart, the other protocols of a
-//! member are unknown until it rejoins.
+//! The record has the metadata of the chosen protocol only. After a restart, the other protocols of
+//! a member are unknown until it rejoins.
 
 use super::Group;
 use super::member::ClassicMember;
@@ -71,7 +71,8 @@ impl Group {
         }
     }
 
-    /// Replaces the classic group's state with that of a stored record. Keeps the offsets, which have records of their own.
+    /// Replaces the classic group's state with that of a stored record. Keeps the offsets, which
+    /// have records of their own.
     pub(crate) fn restore(&mut self, timers: &mut Timers, metadata: GroupMetadata) {
         self.reset_classic_state(timers, metadata.state_since);
         self.state = if metadata.members.is_empty() {
@@ -119,7 +120,8 @@ impl Group {
         self.subscribed_topics = self.compute_subscribed_topics();
     }
 
-    /// Resets the classic group to one without members. Keeps the offsets, which a deleted group may have left, and the members of other protocols.
+    /// Resets the classic group to one without members. Keeps the offsets, which a deleted group
+    /// may have left, and the members of other protocols.
     pub(crate) fn reset_classic_state(&mut self, timers: &mut Timers, state_since: Timestamp) {
         // Take this timer out first, so that it is not cancelled.
         let offsets_timer = std::mem::take(&mut self.offsets_timer);
@@ -135,8 +137,8 @@ impl Group {
         };
     }
 
-    /// Removes any member with the same member id or instance id as `member`. So if a record names one twice, the last entry
-    /// wins.
+    /// Removes any member with the same member id or instance id as `member`. So if a record names
+    /// one twice, the last entry wins.
     fn remove_duplicate_member(&mut self, member: &MemberMetadata) {
         let same_instance = member
             .instance_id
@@ -156,7 +158,8 @@ impl Group {
         }
     }
 
-    /// Starts a session for every member, after the group was loaded or converted. Starts a rebalance if the stored record named no leader, or if the group is too large.
+    /// Starts a session for every member, after the group was loaded or converted. Starts a
+    /// rebalance if the stored record named no leader, or if the group is too large.
     pub(crate) fn begin_sessions(&mut self, context: &mut crate::group::context::Context<'_>) {
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {

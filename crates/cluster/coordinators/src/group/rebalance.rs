@@ -1,5 +1,5 @@
-//! Rebalances: all members have to join, then the next generation begins. Removes members that do not
-//! join or sync in time.
+//! Rebalances: all members have to join, then the next generation begins. Removes members that do
+//! not join or sync in time.
 
 use super::context::Context;
 use super::state::GroupState;
@@ -21,8 +21,8 @@ impl Group {
         }
     }
 
-    /// Ends the join phase if all members have joined. The first join phase of an empty group always lasts for its whole initial
-    /// delay.
+    /// Ends the join phase if all members have joined. The first join phase of an empty group
+    /// always lasts for its whole initial delay.
     pub(super) fn complete_if_all_joined(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::PreparingRebalance
             && self.previous_state != GroupState::Empty
@@ -32,7 +32,8 @@ impl Group {
         }
     }
 
-    /// Starts a rebalance, in which all members have to join again. An empty group first waits for more members, for `group.initial.rebalance.delay.ms`.
+    /// Starts a rebalance, in which all members have to join again. An empty group first waits for
+    /// more members, for `group.initial.rebalance.delay.ms`.
     pub(crate) fn prepare_rebalance(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::CompletingRebalance {
             // The assignment that the leader is computing is outdated.
@@ -58,7 +59,8 @@ impl Group {
         }
     }
 
-    /// Handles the end of the join timer: extends the initial rebalance delay, or completes the join phase.
+    /// Handles the end of the join timer: extends the initial rebalance delay, or completes the
+    /// join phase.
     pub(crate) fn on_join_timeout(&mut self, context: &mut Context<'_>) {
         if self.state != GroupState::PreparingRebalance {
             return;
@@ -84,8 +86,8 @@ impl Group {
         }
     }
 
-    /// Ends the join phase. Removes dynamic members that have not joined. Static members stay until their
-    /// session ends, as they may be restarting.
+    /// Ends the join phase. Removes dynamic members that have not joined. Static members stay until
+    /// their session ends, as they may be restarting.
     pub(super) fn complete_join(&mut self, context: &mut Context<'_>) {
         context.timers.cancel(&mut self.join_timer);
         let missing_members: Vec<Arc<str>> = self
@@ -104,13 +106,15 @@ impl Group {
         } else if self.elect_joined_leader() {
             self.begin_generation(context);
         } else {
-            // Only static members are left, and none has joined. Wait for one, or for their sessions to end.
+            // Only static members are left, and none has joined. Wait for one, or for their
+            // sessions to end.
             let retry_delay = self.rebalance_timeout().max(limits::JOIN_RETRY_MIN);
             self.arm_join_timer(context, retry_delay, JoinPhase::Deadline);
         }
     }
 
-    /// Makes sure that the group's leader is a member that has rejoined, and prefers the current leader. Returns false if no member has rejoined.
+    /// Makes sure that the group's leader is a member that has rejoined, and prefers the current
+    /// leader. Returns false if no member has rejoined.
     fn elect_joined_leader(&mut self) -> bool {
         let has_joined = |id: &Arc<str>| {
             self.members
@@ -133,7 +137,8 @@ impl Group {
         }
     }
 
-    /// Ends a rebalance that has left no members: raises the generation and writes the record of the empty group.
+    /// Ends a rebalance that has left no members: raises the generation and writes the record of
+    /// the empty group.
     fn become_empty(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = None;
@@ -146,7 +151,8 @@ impl Group {
         }
     }
 
-    /// Starts the next generation: selects its protocol, replies to all waiting JoinGroup requests, and starts the timeout for the members' SyncGroup requests.
+    /// Starts the next generation: selects its protocol, replies to all waiting JoinGroup requests,
+    /// and starts the timeout for the members' SyncGroup requests.
     fn begin_generation(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = self.select_protocol();
@@ -182,7 +188,8 @@ impl Group {
             });
     }
 
-    /// Handles the end of the sync timer: removes the members that have not fetched their assignment with SyncGroup, and starts a rebalance.
+    /// Handles the end of the sync timer: removes the members that have not fetched their
+    /// assignment with SyncGroup, and starts a rebalance.
     pub(crate) fn on_sync_timeout(&mut self, context: &mut Context<'_>) {
         let expects_syncs = matches!(
             self.state,

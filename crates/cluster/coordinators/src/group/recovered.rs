@@ -1,8 +1,10 @@
-//! Makes the members of a classic group rejoin after a recovery has discarded records of one of their partitions.
+//! Makes the members of a classic group rejoin after a recovery has discarded records of one of
+//! their partitions.
 //!
-//! A running consumer that does not check leader epochs (KIP-320) would continue at its old offset, and skip the new records
-//! below it. A consumer that rejoins fetches the committed offset, which the driver corrects. Managed groups need none of this,
-//! because all their clients check leader epochs.
+//! A running consumer that does not check leader epochs (KIP-320) would continue at its old offset,
+//! and skip the new records below it. A consumer that rejoins fetches the committed offset, which
+//! the driver corrects. Managed groups need none of this, because all their clients check leader
+//! epochs.
 
 use records::LeaderEpoch;
 
@@ -12,9 +14,12 @@ use crate::managed::cluster::Topics;
 use crate::request::LeavingMember;
 
 impl Group {
-    /// Removes all members if an unclean election (a recovery) may have lost records below a committed offset of a subscribed topic. The members then rejoin and fetch the corrected offset.
+    /// Removes all members if an unclean election (a recovery) may have lost records below a
+    /// committed offset of a subscribed topic. The members then rejoin and fetch the corrected
+    /// offset.
     ///
-    /// This happens once for each recovery. It must run before a request can correct or replace that offset.
+    /// This happens once for each recovery. It must run before a request can correct or replace
+    /// that offset.
     pub(crate) fn evict_members_after_recovery(
         &mut self,
         context: &mut Context<'_>,
@@ -33,7 +38,9 @@ impl Group {
         for (topic, partition, offset) in self.offsets.iter() {
             let recovery_epoch = topics.last_recovery_epoch(topic, partition);
             epoch_sum += i64::from(recovery_epoch.0);
-            // The offset is outdated if it was committed under a leader epoch before the recovery. An unknown epoch (-1) counts as zero, which is also the recovery epoch of a partition that has had none.
+            // The offset is outdated if it was committed under a leader epoch before the recovery.
+            // An unknown epoch (-1) counts as zero, which is also the recovery epoch of a partition
+            // that has had none.
             is_outdated |= offset.commit_leader_epoch.max(LeaderEpoch::ZERO) < recovery_epoch
                 && self.is_subscribed(topic);
         }

@@ -9,7 +9,8 @@ use crate::request::{CommitOffsets, HeartbeatRequest, LeavingMember};
 use std::sync::Arc;
 
 impl Group {
-    /// Handles a Heartbeat request: restarts the member's session, and tells it with `RebalanceInProgress` when it has to rejoin.
+    /// Handles a Heartbeat request: restarts the member's session, and tells it with
+    /// `RebalanceInProgress` when it has to rejoin.
     pub(crate) fn heartbeat(
         &mut self,
         context: &mut Context<'_>,
@@ -57,7 +58,8 @@ impl Group {
         if generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
-        // The member has the new generation, but not yet its assignment. As in Kafka, transactional commits are exempt.
+        // The member has the new generation, but not yet its assignment. As in Kafka, transactional
+        // commits are exempt.
         if self.state == GroupState::CompletingRebalance && !is_transactional {
             return Err(GroupError::RebalanceInProgress);
         }
@@ -66,7 +68,8 @@ impl Group {
         Ok(())
     }
 
-    /// Removes members, and starts or continues a rebalance if any has left. The result has one outcome for each entry of `leaving`.
+    /// Removes members, and starts or continues a rebalance if any has left. The result has one
+    /// outcome for each entry of `leaving`.
     pub(crate) fn leave(
         &mut self,
         context: &mut Context<'_>,
@@ -86,7 +89,8 @@ impl Group {
         results
     }
 
-    /// Removes one member of a LeaveGroup request, pending (KIP-394) or joined, without starting a rebalance. A group with server-side assignment (`managed`) handles the member itself.
+    /// Removes one member of a LeaveGroup request, pending (KIP-394) or joined, without starting a
+    /// rebalance. A group with server-side assignment (`managed`) handles the member itself.
     fn remove_leaving_member(
         &mut self,
         context: &mut Context<'_>,
@@ -111,7 +115,8 @@ impl Group {
         Ok(())
     }
 
-    /// Removes a member, joined or pending (KIP-394), whose session has timed out. Then starts a rebalance, or completes one that waited only for this member.
+    /// Removes a member, joined or pending (KIP-394), whose session has timed out. Then starts a
+    /// rebalance, or completes one that waited only for this member.
     pub(crate) fn on_session_timeout(&mut self, context: &mut Context<'_>, member_id: &str) {
         if self.remove_pending_member(context.timers, member_id) {
             if self.state == GroupState::PreparingRebalance && self.has_all_joined() {

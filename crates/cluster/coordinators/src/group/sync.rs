@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Group {
-    /// Handles a SyncGroup request. In a stable group, the member gets its assignment at once. Otherwise its request waits until the leader's request brings the assignments.
+    /// Handles a SyncGroup request. In a stable group, the member gets its assignment at once.
+    /// Otherwise its request waits until the leader's request brings the assignments.
     pub(crate) fn sync(
         &mut self,
         context: &mut Context<'_>,
@@ -51,8 +52,8 @@ impl Group {
         }
     }
 
-    /// Checks that a SyncGroup request is from a member of the current generation, names the group's protocol, and comes after the joins
-    /// are complete.
+    /// Checks that a SyncGroup request is from a member of the current generation, names the
+    /// group's protocol, and comes after the joins are complete.
     fn validate_sync(&self, request: &SyncRequest) -> Result<(), GroupError> {
         if self.state == GroupState::Empty {
             return Err(GroupError::UnknownMemberId);
@@ -77,7 +78,8 @@ impl Group {
         }
     }
 
-    /// Stores the leader's assignments, writes the group's record, and replies to all waiting SyncGroup requests.
+    /// Stores the leader's assignments, writes the group's record, and replies to all waiting
+    /// SyncGroup requests.
     fn store_assignments(&mut self, context: &mut Context<'_>, assignments: Vec<Assignment>) {
         let mut by_member: BTreeMap<String, Arc<[u8]>> = assignments
             .into_iter()
@@ -92,7 +94,8 @@ impl Group {
 
         self.transition_to(GroupState::Stable, context.wall_time);
         let Some(record) = self.to_record(context.config.records_bytes_max) else {
-            // The record is too large for the log. As in Kafka, the members rejoin, perhaps with less metadata.
+            // The record is too large for the log. As in Kafka, the members rejoin, perhaps with
+            // less metadata.
             self.drop_assignment(context, GroupError::UnknownServerError);
             return self.prepare_rebalance(context);
         };

@@ -1,4 +1,5 @@
-//! The state that only a streams group has: its topology, its status, and the endpoints for interactive queries.
+//! The state that only a streams group has: its topology, its status, and the endpoints for
+//! interactive queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,8 +49,8 @@ impl StreamsApplication {
         )
     }
 
-    /// Whether the group will become ready without the user's help, because it lacks only internal topics. `None` if nothing
-    /// blocks it.
+    /// Whether the group will become ready without the user's help, because it lacks only internal
+    /// topics. `None` if nothing blocks it.
     pub(super) fn will_be_ready(&self) -> Option<bool> {
         self.layout
             .blocking_status
@@ -57,7 +58,8 @@ impl StreamsApplication {
             .map(|(status, _)| *status == Status::MissingInternalTopics)
     }
 
-    /// The subtopologies to assign, each with its number of tasks. Those with a changelog are stateful. There are none while the group lacks topics.
+    /// The subtopologies to assign, each with its number of tasks. Those with a changelog are
+    /// stateful. There are none while the group lacks topics.
     pub(super) fn tasks_to_assign(&self) -> Tasks {
         let mut tasks = Tasks::default();
         if !self.is_ready {
@@ -78,8 +80,8 @@ impl StreamsApplication {
         tasks
     }
 
-    /// Invalidates the cached endpoints if the member with this profile has one. Call it when the member or its tasks have
-    /// changed.
+    /// Invalidates the cached endpoints if the member with this profile has one. Call it when the
+    /// member or its tasks have changed.
     pub(super) fn invalidate_endpoints_of(&mut self, profile: &MemberProfile) {
         if profile.process.endpoint.is_some() {
             self.bump_endpoints_epoch();
@@ -91,7 +93,8 @@ impl StreamsApplication {
         self.endpoints = None;
     }
 
-    /// The member's endpoint for interactive queries, with the input partitions of its active and standby tasks. `None` if it has no endpoint.
+    /// The member's endpoint for interactive queries, with the input partitions of its active and
+    /// standby tasks. `None` if it has no endpoint.
     pub(super) fn endpoint_partitions(&self, member: &ManagedMember) -> Option<EndpointPartitions> {
         let endpoint = member.profile.process.endpoint.clone()?;
         let mut active = Vec::new();
@@ -129,7 +132,9 @@ impl StreamsApplication {
         })
     }
 
-    /// Filters the changelog offsets that a Kafka Streams member has reported for its tasks. Drops those of unknown subtopologies. Keeps at most an equal part of the group's limit, which `member_count` members share.
+    /// Filters the changelog offsets that a Kafka Streams member has reported for its tasks. Drops
+    /// those of unknown subtopologies. Keeps at most an equal part of the group's limit, which
+    /// `member_count` members share.
     ///
     /// To save memory, the result shares its subtopology ids with the topology.
     pub(super) fn filter_task_offsets(

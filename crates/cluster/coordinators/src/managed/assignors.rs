@@ -1,7 +1,7 @@
 //! The assignors: pure functions from members and topics to targets.
 //!
-//! A *slot* is a member's position in the input, and its target has the same position in the result.
-//! Previous targets may overlap, or name units that no longer exist.
+//! A *slot* is a member's position in the input, and its target has the same position in the
+//! result. Previous targets may overlap, or name units that no longer exist.
 
 mod balance;
 pub(super) mod pool;
@@ -15,13 +15,16 @@ use crate::limits;
 use balance::balance;
 use std::collections::BTreeMap;
 
-/// The `uniform` assignor: balances the number of partitions per member, and returns the assignment of each of `members`. It moves a partition only to a subscriber that has at least two fewer than the current owner. A pool is a set of topics with the same subscribers.
+/// The `uniform` assignor: balances the number of partitions per member, and returns the assignment
+/// of each of `members`. It moves a partition only to a subscriber that has at least two fewer than
+/// the current owner. A pool is a set of topics with the same subscribers.
 pub(super) fn assign_uniform(
     members: &[&ManagedMember],
     pools: &[TopicPool],
 ) -> Vec<AssignmentUnits> {
     let previous_targets = index_previous_targets(members);
-    // `loads` counts the partitions of each member. `owners` has the index of each partition's member.
+    // `loads` counts the partitions of each member. `owners` has the index of each partition's
+    // member.
     let mut loads = vec![0; members.len()];
     let mut plans = Vec::new();
     for pool in pools {
@@ -49,7 +52,9 @@ pub(super) fn assign_uniform(
     targets
 }
 
-/// The `range` assignor: splits each topic into consecutive ranges of partitions, one for each subscriber. Returns the assignment of each member. A pool is a set of topics with the same subscribers.
+/// The `range` assignor: splits each topic into consecutive ranges of partitions, one for each
+/// subscriber. Returns the assignment of each member. A pool is a set of topics with the same
+/// subscribers.
 pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<AssignmentUnits> {
     let mut targets = vec![AssignmentUnits::new(); member_count];
     for pool in pools {
@@ -72,7 +77,9 @@ pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<Assi
     targets
 }
 
-/// The `simple` assignor of share groups. In each pool (a set of topics with the same subscribers), it gives every partition a member and every member a partition. Returns the assignment of each of `members`.
+/// The `simple` assignor of share groups. In each pool (a set of topics with the same subscribers),
+/// it gives every partition a member and every member a partition. Returns the assignment of each
+/// of `members`.
 pub(super) fn assign_simple(
     members: &[&ManagedMember],
     pools: &[TopicPool],

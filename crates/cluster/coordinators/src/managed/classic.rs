@@ -1,8 +1,8 @@
 //! Classic members of a consumer group, and the conversion of a group between the two protocols.
 //!
 //! A classic member reconciles through its own requests. JoinGroup reports what it owns, SyncGroup
-//! returns its assignment, and Heartbeat tells it when to join again. Its generation is its member epoch.
-//! It is never the leader.
+//! returns its assignment, and Heartbeat tells it when to join again. Its generation is its member
+//! epoch. It is never the leader.
 
 use super::cluster::ClusterView;
 use super::error::DetailedGroupError;
@@ -47,7 +47,8 @@ impl ManagedMember {
     }
 }
 
-/// Resolves partitions that are given by topic name to topic ids, leaving out those that do not exist.
+/// Resolves partitions that are given by topic name to topic ids, leaving out those that do not
+/// exist.
 fn resolve_partitions(
     view: &ClusterView,
     partitions_by_name: PartitionsByTopic,
@@ -62,7 +63,9 @@ fn resolve_partitions(
     topics.flatten().collect()
 }
 
-/// Decodes a classic consumer's subscription from its first protocol. Returns the member's profile (settings and subscription), and the partitions that it owned when it joined. `None` if the metadata is no `ConsumerProtocolSubscription`.
+/// Decodes a classic consumer's subscription from its first protocol. Returns the member's profile
+/// (settings and subscription), and the partitions that it owned when it joined. `None` if the
+/// metadata is no `ConsumerProtocolSubscription`.
 fn decode_classic_member(
     view: &ClusterView,
     metadata: &MemberMetadata,
@@ -89,7 +92,9 @@ fn decode_classic_member(
 }
 
 impl ManagedGroup {
-    /// Handles the JoinGroup request of a classic member in a consumer group (KIP-848): adds or updates the member, and moves it one step towards its target assignment. Unlike in a classic group, the reply is immediate.
+    /// Handles the JoinGroup request of a classic member in a consumer group (KIP-848): adds or
+    /// updates the member, and moves it one step towards its target assignment. Unlike in a classic
+    /// group, the reply is immediate.
     pub(crate) fn classic_join(
         &mut self,
         context: &mut Context<'_>,
@@ -106,7 +111,8 @@ impl ManagedGroup {
             .protocols
             .first()
             .map(|protocol| Arc::clone(&protocol.name));
-        // If the migration policy allows neither direction, only a group that already has classic members takes another one.
+        // If the migration policy allows neither direction, only a group that already has classic
+        // members takes another one.
         if self.group_type != GroupType::Consumer
             || request.protocol_type != CONSUMER_PROTOCOL_TYPE
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
@@ -171,7 +177,8 @@ impl ManagedGroup {
             TargetChange::Possible,
         );
 
-        // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
+        // The member has joined in time. Restart its rebalance timeout, within which it now has to
+        // sync.
         self.cancel_rebalance_timeout(context, &id);
         self.start_rebalance_timeout(context, &id);
         context.effects.awaits_earlier_appends = true;
@@ -215,7 +222,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Handles the SyncGroup request of a classic member in a consumer group (KIP-848). Returns its assignment, or `RebalanceInProgress` if it has to rejoin for a newer target assignment.
+    /// Handles the SyncGroup request of a classic member in a consumer group (KIP-848). Returns its
+    /// assignment, or `RebalanceInProgress` if it has to rejoin for a newer target assignment.
     pub(crate) fn classic_sync(
         &mut self,
         context: &mut Context<'_>,
@@ -243,7 +251,8 @@ impl ManagedGroup {
         let is_behind = member.current.epoch < self.target_epoch && !is_revoking;
         let response = SyncResponse {
             protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
-            // Any protocol that the member offers will do, because the coordinator computes the assignment.
+            // Any protocol that the member offers will do, because the coordinator computes the
+            // assignment.
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
         };
@@ -262,7 +271,9 @@ impl ManagedGroup {
         }
     }
 
-    /// Handles the Heartbeat request of a classic member in a consumer group (KIP-848). Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards its target assignment.
+    /// Handles the Heartbeat request of a classic member in a consumer group (KIP-848). Returns
+    /// `RebalanceInProgress` to make the member rejoin whenever it can move towards its target
+    /// assignment.
     pub(crate) fn classic_heartbeat(
         &mut self,
         context: &mut Context<'_>,
@@ -283,7 +294,8 @@ impl ManagedGroup {
             has_unreleased_units: is_waiting,
             ..
         } = &member.current;
-        // A rejoin may stop all of the member's work, so ask for one only when the whole rest of its target is free.
+        // A rejoin may stop all of the member's work, so ask for one only when the whole rest of
+        // its target is free.
         let is_ready = |partition| {
             assigned.contains_key(partition) || self.membership.is_available_to(member, partition)
         };
@@ -295,7 +307,8 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Removes one member of a LeaveGroup request. An empty member id selects a static member by its instance id. Administrators also use this to remove members of the newer protocols.
+    /// Removes one member of a LeaveGroup request. An empty member id selects a static member by
+    /// its instance id. Administrators also use this to remove members of the newer protocols.
     pub(crate) fn classic_leave(
         &mut self,
         context: &mut Context<'_>,
@@ -313,7 +326,9 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Takes over the members of a classic group with their partitions, when the group is upgraded to the consumer protocol (KIP-848). `protocols_of` gives a member's protocols. Writes no record. Fails with `GroupIdNotFound` if the group cannot be upgraded.
+    /// Takes over the members of a classic group with their partitions, when the group is upgraded
+    /// to the consumer protocol (KIP-848). `protocols_of` gives a member's protocols. Writes no
+    /// record. Fails with `GroupIdNotFound` if the group cannot be upgraded.
     pub(crate) fn adopt_classic_members(
         &mut self,
         context: &Context<'_>,
@@ -396,7 +411,9 @@ impl ManagedGroup {
             && self.membership.index.classic_member_count == self.membership.members.len()
     }
 
-    /// The consumer group as the stored form of a classic group without a leader, for a downgrade. `None` while a member is revoking partitions, or the members differ in their epochs: a classic group has one generation, and would reject the commits of the others.
+    /// The consumer group as the stored form of a classic group without a leader, for a downgrade.
+    /// `None` while a member is revoking partitions, or the members differ in their epochs: a
+    /// classic group has one generation, and would reject the commits of the others.
     pub(crate) fn to_classic_metadata(
         &self,
         context: &Context<'_>,

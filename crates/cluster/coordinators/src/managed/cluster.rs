@@ -15,7 +15,8 @@ pub trait Cluster: Debug + Send + Sync {
     /// The settings of a group.
     fn group_config(&self, group_id: &str, kind: GroupType) -> ManagedGroupConfig;
 
-    /// The prefix of the group ids that share a limit with this group, because one ACL allows them all: [`access::Acls::longest_allowed_prefix`].
+    /// The prefix of the group ids that share a limit with this group, because one ACL allows them
+    /// all: [`access::Acls::longest_allowed_prefix`].
     fn acl_scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
         None
     }
@@ -37,12 +38,14 @@ pub trait Topics: Debug + Send + Sync {
         None
     }
 
-    /// Whether a topic belongs to a mirror. Its groups have their members elsewhere, so their offsets do not expire.
+    /// Whether a topic belongs to a mirror. Its groups have their members elsewhere, so their
+    /// offsets do not expire.
     fn is_mirrored(&self, _topic: &str) -> bool {
         false
     }
 
-    /// The leader epoch of the last recovery in which a partition may have lost its newest records; zero if there was none.
+    /// The leader epoch of the last recovery in which a partition may have lost its newest records;
+    /// zero if there was none.
     fn last_recovery_epoch(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }

@@ -48,7 +48,8 @@ impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
         out.extend(bytes);
     }
 
-    /// Reads the tagged fields of a flexible structure, and keeps only the one with the tag `NUMBER`.
+    /// Reads the tagged fields of a flexible structure, and keeps only the one with the tag
+    /// `NUMBER`.
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         let mut value = None;
         reader.tagged_fields(|tag, bytes| {
@@ -129,7 +130,8 @@ macro_rules! lists {
             }
 
             fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-                // Nothing is allocated by the count. If it is wrong, decoding reaches the end of the bytes.
+                // Nothing is allocated by the count. If it is wrong, decoding reaches the end of
+                // the bytes.
                 let count = reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)?;
                 (0..count).map(|_| get::<T>(reader)).collect()
             }

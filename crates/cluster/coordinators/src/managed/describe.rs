@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Describes a consumer, share or streams group and its members. The internal topics of a streams topology get their computed partition counts.
+    /// Describes a consumer, share or streams group and its members. The internal topics of a
+    /// streams topology get their computed partition counts.
     pub(crate) fn describe(&self, view: &ClusterView) -> ManagedGroupDescription {
         let mut topology = self.streams.topology.clone();
         let partition_counts = topology.layout(&*view.topics).partition_counts;
@@ -52,7 +53,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Describes a consumer group (KIP-848) in the terms of the classic protocol, for tools that know no other.
+    /// Describes a consumer group (KIP-848) in the terms of the classic protocol, for tools that
+    /// know no other.
     pub(crate) fn describe_as_classic(&self, view: &ClusterView) -> GroupDescription {
         let members = self.membership.iter().map(|member| DescribedMember {
             member_id: Arc::clone(&member.id),

@@ -13,7 +13,8 @@ use super::share_topics::ShareTopic;
 use super::{application, cluster};
 use crate::group::state::GroupState;
 
-/// A group with server-side assignment: a consumer group (KIP-848), a share group (KIP-932) or a streams group (KIP-1071).
+/// A group with server-side assignment: a consumer group (KIP-848), a share group (KIP-932) or a
+/// streams group (KIP-1071).
 #[derive(Debug)]
 pub(crate) struct ManagedGroup {
     pub(super) id: Arc<str>,
@@ -36,7 +37,8 @@ pub(crate) struct ManagedGroup {
 }
 
 impl ManagedGroup {
-    /// A group with server-side assignment that has no members yet. Its epochs start at 1, because a member sends 0 to join.
+    /// A group with server-side assignment that has no members yet. Its epochs start at 1, because
+    /// a member sends 0 to join.
     pub(crate) fn new(id: Arc<str>, group_type: GroupType) -> Self {
         Self {
             id,
@@ -57,7 +59,8 @@ impl ManagedGroup {
         self.membership.members.is_empty()
     }
 
-    /// Derives the group's state from its epochs and its members. A share group is always stable while it has members.
+    /// Derives the group's state from its epochs and its members. A share group is always stable
+    /// while it has members.
     pub(crate) fn state(&self) -> GroupState {
         match self.group_type {
             _ if self.is_empty() => GroupState::Empty,

@@ -19,7 +19,9 @@ use crate::timers::TimerKey;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Handles the heartbeat of a member of a consumer, share or streams group, which [`Heartbeat::validate`] has accepted. It adds, updates or removes the member, runs the assignor if necessary, and moves the member one step towards its target assignment.
+    /// Handles the heartbeat of a member of a consumer, share or streams group, which
+    /// [`Heartbeat::validate`] has accepted. It adds, updates or removes the member, runs the
+    /// assignor if necessary, and moves the member one step towards its target assignment.
     pub(crate) fn heartbeat(
         &mut self,
         context: &mut Context<'_>,
@@ -86,8 +88,8 @@ impl ManagedGroup {
         })
     }
 
-    /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
-    /// the sender's epoch or instance id is fenced.
+    /// Finds the member that sent a heartbeat, or the static member that the sender replaces.
+    /// `None` for a new member. Fails if the sender's epoch or instance id is fenced.
     fn find_sender(
         &self,
         request: &Heartbeat,
@@ -103,8 +105,9 @@ impl ManagedGroup {
             {
                 None => Ok(same_id),
                 Some(_) if same_id.is_some() => Err(GroupError::FencedInstanceId.into()),
-                // The instance id is free in two more cases. A classic static member stops without leaving. And a member has
-                // epoch 0 if its replacement of an earlier one reached the log only in part.
+                // The instance id is free in two more cases. A classic static member stops without
+                // leaving. And a member has epoch 0 if its replacement of an earlier one reached
+                // the log only in part.
                 Some(holder) if holder.current.epoch <= 0 || holder.profile.classic.is_some() => {
                     Ok(Some(holder))
                 }
@@ -124,7 +127,8 @@ impl ManagedGroup {
             // Share group members never report what they own, and need not give it up first.
             None => self.group_type == GroupType::Share,
         };
-        // A member that missed the last reply still has its previous epoch. That is safe if it owns nothing beyond its assignment.
+        // A member that missed the last reply still has its previous epoch. That is safe if it owns
+        // nothing beyond its assignment.
         if request.epoch == *epoch || (request.epoch == *previous_epoch && owns_no_more()) {
             return Ok(Some(member));
         }
@@ -136,7 +140,8 @@ impl ManagedGroup {
         Err(GroupError::FencedMemberEpoch.with_message(message))
     }
 
-    /// Checks that the group's limits allow a member with `profile`, which is its settings and subscription. `existing` is the member whose profile it replaces, if any.
+    /// Checks that the group's limits allow a member with `profile`, which is its settings and
+    /// subscription. `existing` is the member whose profile it replaces, if any.
     pub(super) fn check_capacity(
         &self,
         context: &Context<'_>,
@@ -167,7 +172,9 @@ impl ManagedGroup {
             .with_message(format!("the group is at its limit of {limit}")))
     }
 
-    /// Adds a member, or gives the member `existing_id` a new id and profile (settings and subscription), and writes its records. Bumps the group epoch if the change affects the assignment.
+    /// Adds a member, or gives the member `existing_id` a new id and profile (settings and
+    /// subscription), and writes its records. Bumps the group epoch if the change affects the
+    /// assignment.
     pub(super) fn upsert_member(
         &mut self,
         context: &mut Context<'_>,
@@ -249,7 +256,8 @@ impl ManagedGroup {
             || pattern.is_some_and(|pattern| pattern.is_match(topic))
     }
 
-    /// Compiles a member's regular expression and adds it to `patterns`, unless it is there already.
+    /// Compiles a member's regular expression and adds it to `patterns`, unless it is there
+    /// already.
     pub(super) fn add_pattern(&mut self, regex: Option<&Arc<str>>) {
         if let Some(text) = regex.filter(|text| !self.patterns.contains_key(*text))
             && let Ok(pattern) = TopicPattern::new(text)
@@ -263,7 +271,8 @@ impl ManagedGroup {
             .retain(|text, _| self.membership.index.regexes.contains_key(text));
     }
 
-    /// Handles a heartbeat with a negative epoch. A static member that will return keeps its assignment until its session ends. Any other member is removed.
+    /// Handles a heartbeat with a negative epoch. A static member that will return keeps its
+    /// assignment until its session ends. Any other member is removed.
     fn leave(
         &mut self,
         context: &mut Context<'_>,
@@ -272,7 +281,8 @@ impl ManagedGroup {
     ) -> Result<(), GroupError> {
         let id = &request.member_id;
         let member = self.membership.find(id, request.instance_id.as_deref())?;
-        // Reset the assignment's epochs to 0, because the member's successor starts with whichever epoch the group has then.
+        // Reset the assignment's epochs to 0, because the member's successor starts with whichever
+        // epoch the group has then.
         let assigned: UnitEpochs = member
             .current
             .assigned
@@ -322,7 +332,8 @@ impl ManagedGroup {
         context.append_record(self.group_record(RecordType::Epoch));
     }
 
-    /// Restarts a member's session timeout. A classic member has its own timeout instead of the group's.
+    /// Restarts a member's session timeout. A classic member has its own timeout instead of the
+    /// group's.
     pub(super) fn restart_session(
         &mut self,
         context: &mut Context<'_>,
@@ -345,7 +356,8 @@ impl ManagedGroup {
         context.timers.arm(&mut member.session_timer, due, key);
     }
 
-    /// Starts the member's rebalance timeout, unless it is running. The member is removed when it expires.
+    /// Starts the member's rebalance timeout, unless it is running. The member is removed when it
+    /// expires.
     pub(super) fn start_rebalance_timeout(&mut self, context: &mut Context<'_>, id: &str) {
         let Some(member) = self.membership.members.get_mut(id) else {
             return;
@@ -366,7 +378,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Handles a member's session or rebalance timer: removes the member, unless the timer was postponed or cancelled meanwhile.
+    /// Handles a member's session or rebalance timer: removes the member, unless the timer was
+    /// postponed or cancelled meanwhile.
     pub(crate) fn on_member_timeout(
         &mut self,
         context: &mut Context<'_>,

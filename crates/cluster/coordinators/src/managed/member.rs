@@ -71,7 +71,8 @@ impl UnitSource {
 }
 
 impl AssignmentUnit {
-    /// Groups sorted partitions or tasks by their topic or subtopology. Returns each of those with its partition indexes.
+    /// Groups sorted partitions or tasks by their topic or subtopology. Returns each of those with
+    /// its partition indexes.
     pub fn group_by_source<'a>(
         units: impl IntoIterator<Item = &'a Self>,
     ) -> Vec<(&'a UnitSource, Vec<i32>)> {
@@ -200,8 +201,8 @@ pub(super) struct ManagedMember {
     /// The positions of its local state. No record has them.
     pub(super) task_offsets: TaskOffsets,
     pub(super) task_end_offsets: TaskOffsets,
-    /// This coordinator has sent the endpoints to the member. Their epoch alone cannot tell, because it restarts with each
-    /// coordinator.
+    /// This coordinator has sent the endpoints to the member. Their epoch alone cannot tell,
+    /// because it restarts with each coordinator.
     pub(super) knows_endpoints: bool,
 }
 

@@ -102,7 +102,9 @@ impl Membership {
         member.current = assignment;
     }
 
-    /// Whether `member` can take `unit`, a partition or task, because no other member has a conflicting claim. A claim is a unit that only one member may hold: in the whole group, or in one Kafka Streams process.
+    /// Whether `member` can take `unit`, a partition or task, because no other member has a
+    /// conflicting claim. A claim is a unit that only one member may hold: in the whole group, or
+    /// in one Kafka Streams process.
     pub(super) fn is_available_to(&self, member: &ManagedMember, unit: &AssignmentUnit) -> bool {
         let CurrentAssignment {
             assigned, revoking, ..
@@ -174,7 +176,9 @@ impl MemberIndex {
         self.count_claims(profile, &member.current, delta);
     }
 
-    /// Adds `delta` (1 or -1) to the count of each claim that a member makes with `assignment`. A claim is a partition or task that only one member may hold, in the whole group or in one Kafka Streams process.
+    /// Adds `delta` (1 or -1) to the count of each claim that a member makes with `assignment`. A
+    /// claim is a partition or task that only one member may hold, in the whole group or in one
+    /// Kafka Streams process.
     fn count_claims(
         &mut self,
         profile: &MemberProfile,
@@ -188,9 +192,11 @@ impl MemberIndex {
     }
 }
 
-/// The exclusive claims that a member makes by holding `unit`, a partition or task. No other member may make the same claim.
+/// The exclusive claims that a member makes by holding `unit`, a partition or task. No other member
+/// may make the same claim.
 ///
-/// A claim with `None` is for the whole group. Partitions of share groups and standby tasks make none. A task is also claimed within the member's Kafka Streams process, in any role.
+/// A claim with `None` is for the whole group. Partitions of share groups and standby tasks make
+/// none. A task is also claimed within the member's Kafka Streams process, in any role.
 fn claims_for_unit(
     group_type: GroupType,
     profile: &MemberProfile,

@@ -87,7 +87,8 @@ impl Heartbeat {
         self.epoch == JOIN_EPOCH
     }
 
-    /// Checks what needs no group state: the fields, the assignor's name, the regular expression and the topology.
+    /// Checks what needs no group state: the fields, the assignor's name, the regular expression
+    /// and the topology.
     pub(crate) fn validate(
         &self,
         group_config: &ManagedGroupConfig,
@@ -183,7 +184,8 @@ impl Heartbeat {
             .find_map(|(applies, message)| applies.then_some(message))
     }
 
-    /// The member's profile (settings and subscription) after this heartbeat. A field that the heartbeat leaves out keeps its value from `current`.
+    /// The member's profile (settings and subscription) after this heartbeat. A field that the
+    /// heartbeat leaves out keeps its value from `current`.
     pub(super) fn updated_profile(&self, current: Option<&MemberProfile>) -> MemberProfile {
         // A member that joins sends everything.
         let old = if self.is_join() {

@@ -1,7 +1,7 @@
 //! Decides who may commit and read the offsets of a managed group. The shard stores them.
 //!
-//! A commit may cross the heartbeat that raises the member's epoch. An older epoch is therefore accepted
-//! for partitions that the member has held since that epoch (KIP-1251).
+//! A commit may cross the heartbeat that raises the member's epoch. An older epoch is therefore
+//! accepted for partitions that the member has held since that epoch (KIP-1251).
 
 use super::group::ManagedGroup;
 use super::kind::GroupType;
@@ -18,7 +18,9 @@ impl GroupType {
 }
 
 impl ManagedGroup {
-    /// Checks that the sender may commit these offsets, by its membership and its member epoch. An older epoch is accepted for partitions that the member has owned since that epoch (KIP-1251).
+    /// Checks that the sender may commit these offsets, by its membership and its member epoch. An
+    /// older epoch is accepted for partitions that the member has owned since that epoch
+    /// (KIP-1251).
     pub(crate) fn validate_commit(&self, request: &CommitOffsets) -> Result<(), GroupError> {
         // A share group has no committed offsets.
         if self.group_type == GroupType::Share {
@@ -28,7 +30,8 @@ impl ManagedGroup {
         let epoch = request.generation;
         let is_transactional = request.transaction.is_some();
         let is_anonymous = request.member_id.is_empty() && request.instance_id.is_none();
-        // An administrator may commit for an empty group, and old transactional producers do not name a member.
+        // An administrator may commit for an empty group, and old transactional producers do not
+        // name a member.
         if epoch < 0 && (self.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
         }
@@ -56,7 +59,9 @@ impl ManagedGroup {
         }
     }
 
-    /// Whether the member has owned all the committed partitions of `topic` since `epoch`. In a streams group, it owns a partition through the active task of a subtopology that reads the topic.
+    /// Whether the member has owned all the committed partitions of `topic` since `epoch`. In a
+    /// streams group, it owns a partition through the active task of a subtopology that reads the
+    /// topic.
     fn has_owned_since(&self, member: &ManagedMember, topic: &CommitTopic, epoch: i32) -> bool {
         let CurrentAssignment {
             assigned, revoking, ..

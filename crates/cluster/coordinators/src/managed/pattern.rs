@@ -1,7 +1,8 @@
 //! Subscriptions by regular expression.
 //!
-//! The engine does not backtrack: a match takes time linear in the name. An expression is matched once
-//! against each topic. The result has no record, because the next coordinator can compute it again.
+//! The engine does not backtrack: a match takes time linear in the name. An expression is matched
+//! once against each topic. The result has no record, because the next coordinator can compute it
+//! again.
 
 use super::cluster::Topics;
 use super::error::DetailedGroupError;
@@ -20,7 +21,8 @@ pub(super) struct TopicPattern {
 }
 
 impl TopicPattern {
-    /// Compiles a subscription's regular expression so that it has to match a whole topic name. Fails if it is invalid or too large.
+    /// Compiles a subscription's regular expression so that it has to match a whole topic name.
+    /// Fails if it is invalid or too large.
     pub(super) fn new(text: &str) -> Result<Self, DetailedGroupError> {
         let invalid = |reason: String| {
             let message = format!("the regular expression `{text:.200}` is not valid: {reason}");
@@ -55,7 +57,8 @@ impl TopicPattern {
         self.matched_topics.contains(topic) || self.regex.is_match(topic)
     }
 
-    /// Brings `matched_topics` up to date with the cluster's topics. Only topics that are new since the last call are matched against the expression.
+    /// Brings `matched_topics` up to date with the cluster's topics. Only topics that are new since
+    /// the last call are matched against the expression.
     pub(super) fn update_matches(&mut self, topics: &Arc<dyn Topics>) {
         let last_topics = self.last_topics.replace(Arc::clone(topics));
         if last_topics
@@ -79,7 +82,8 @@ impl TopicPattern {
     }
 }
 
-/// Replaces `\Q...\E` in a regular expression with escaped text. Java's `Pattern.quote` writes it, and the regex engine lacks it.
+/// Replaces `\Q...\E` in a regular expression with escaped text. Java's `Pattern.quote` writes it,
+/// and the regex engine lacks it.
 fn unquote(mut text: &str) -> String {
     let mut unquoted = String::new();
     while let Some((before, after)) = text.split_once('\\') {

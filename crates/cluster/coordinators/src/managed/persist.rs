@@ -1,7 +1,7 @@
 //! Converts a managed group to and from its records.
 //!
-//! Compaction keeps the last record of each key, so any record of a group or a member may come first. A
-//! replay therefore only stores values, and [`ManagedGroup::activate`] builds the indexes.
+//! Compaction keeps the last record of each key, so any record of a group or a member may come
+//! first. A replay therefore only stores values, and [`ManagedGroup::activate`] builds the indexes.
 
 use super::cluster::ManagedGroupConfig;
 use super::codec::{Field, NO_TAGS, TaggedField, get, put};
@@ -17,7 +17,8 @@ use records::Timestamp;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// A record of this group for `__consumer_offsets`. `member` is empty in a record about the group itself, and a `value` of `None` makes a tombstone.
+    /// A record of this group for `__consumer_offsets`. `member` is empty in a record about the
+    /// group itself, and a `value` of `None` makes a tombstone.
     pub(super) fn build_record(
         &self,
         record_type: RecordType,
@@ -34,7 +35,9 @@ impl ManagedGroup {
         CoordinatorRecord { key, value }
     }
 
-    /// Encodes one of the group's own records for `__consumer_offsets`: its group epoch, its target assignment epoch, or its topics. The topics are the topology of a streams group, or those that a share group has used.
+    /// Encodes one of the group's own records for `__consumer_offsets`: its group epoch, its target
+    /// assignment epoch, or its topics. The topics are the topology of a streams group, or those
+    /// that a share group has used.
     pub(super) fn group_record(&self, record_type: RecordType) -> CoordinatorRecord {
         let validated_topology_epoch: TaggedField<_> =
             TaggedField(self.streams.is_ready.then_some(self.streams.topology.epoch));
@@ -44,7 +47,8 @@ impl ManagedGroup {
             (RecordType::Epoch, GroupType::Consumer) => {
                 schema::encode_value(|out| put!(out; self.epoch, NO_TAGS))
             }
-            // The 0 stands for Kafka's hash of the subscribed topics, which this broker does not use.
+            // The 0 stands for Kafka's hash of the subscribed topics, which this broker does not
+            // use.
             (RecordType::Epoch, _) => {
                 schema::encode_value(|out| put!(out; self.epoch, 0_i64, validated_topology_epoch))
             }
@@ -57,7 +61,8 @@ impl ManagedGroup {
         self.build_record(record_type, "", Some(value))
     }
 
-    /// Encodes one of a member's three records for `__consumer_offsets`: its metadata and subscription (`Profile`), its target assignment, or its current assignment.
+    /// Encodes one of a member's three records for `__consumer_offsets`: its metadata and
+    /// subscription (`Profile`), its target assignment, or its current assignment.
     pub(super) fn member_record(
         &self,
         record_type: RecordType,
@@ -78,7 +83,8 @@ impl ManagedGroup {
             .map(move |record_type| self.build_record(record_type, id, None))
     }
 
-    /// The records for `__consumer_offsets` that create the group and its members as they are now. Only share and streams groups have a record of their topics.
+    /// The records for `__consumer_offsets` that create the group and its members as they are now.
+    /// Only share and streams groups have a record of their topics.
     pub(crate) fn to_records(&self) -> Vec<CoordinatorRecord> {
         let group_record_types = RecordType::OF_GROUP.into_iter().filter(|record_type| {
             (*record_type, self.group_type) != (RecordType::Topics, GroupType::Consumer)
@@ -92,7 +98,9 @@ impl ManagedGroup {
             .collect()
     }
 
-    /// Cancels the members' timers, and returns the tombstones that delete the group from `__consumer_offsets`. They are in the reverse order of creation, because the tombstone of the group epoch removes the whole group in a replay.
+    /// Cancels the members' timers, and returns the tombstones that delete the group from
+    /// `__consumer_offsets`. They are in the reverse order of creation, because the tombstone of
+    /// the group epoch removes the whole group in a replay.
     pub(crate) fn into_tombstones(mut self, timers: &mut Timers) -> Vec<CoordinatorRecord> {
         self.membership
             .members
@@ -112,7 +120,9 @@ impl ManagedGroup {
             .collect()
     }
 
-    /// Applies a replayed record to `stored_group`. A value creates the group if there is none of that type. A tombstone (`None`) clears what the key names, and that of the group epoch deletes the group.
+    /// Applies a replayed record to `stored_group`. A value creates the group if there is none of
+    /// that type. A tombstone (`None`) clears what the key names, and that of the group epoch
+    /// deletes the group.
     pub(crate) fn replay(
         stored_group: &mut Option<Box<Self>>,
         key: &RecordKey<'_>,
@@ -137,7 +147,9 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Decodes a replayed record of `__consumer_offsets`, and stores its value in the group or in one of its members. A member has three records: its metadata and subscription (`Profile`), its target assignment, and its current assignment (`Progress`).
+    /// Decodes a replayed record of `__consumer_offsets`, and stores its value in the group or in
+    /// one of its members. A member has three records: its metadata and subscription (`Profile`),
+    /// its target assignment, and its current assignment (`Progress`).
     fn replay_value(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), MalformedRecord> {
         let group_type = self.group_type;
         let reader = &mut schema::value_reader(value)?;
@@ -188,7 +200,9 @@ impl ManagedGroup {
         entry.or_insert_with_key(|id| Box::new(ManagedMember::new(Arc::clone(id))))
     }
 
-    /// Applies a replayed tombstone. That of a member's metadata (`Profile`) removes the member. The others clear its target assignment, its current assignment (`Progress`), or the group's share topics and streams topology.
+    /// Applies a replayed tombstone. That of a member's metadata (`Profile`) removes the member.
+    /// The others clear its target assignment, its current assignment (`Progress`), or the group's
+    /// share topics and streams topology.
     fn replay_tombstone(&mut self, key: &RecordKey<'_>) {
         match (key.record_type, self.membership.members.get_mut(key.member)) {
             (RecordType::Profile, _) => drop(self.membership.members.remove(key.member)),
@@ -199,14 +213,16 @@ impl ManagedGroup {
         }
     }
 
-    /// Builds the indexes and starts the members' timers, after a replay or a conversion from a classic group.
+    /// Builds the indexes and starts the members' timers, after a replay or a conversion from a
+    /// classic group.
     pub(crate) fn activate(
         &mut self,
         context: &mut Context<'_>,
         group_config: &ManagedGroupConfig,
     ) {
         self.membership.index = self.membership.build_index();
-        // Damaged records may have been skipped. Restore the order: member epoch <= target epoch <= group epoch. Epochs start at 1.
+        // Damaged records may have been skipped. Restore the order: member epoch <= target epoch <=
+        // group epoch. Epochs start at 1.
         self.target_epoch = self
             .membership
             .iter()

@@ -1,8 +1,9 @@
 //! Moves one member towards its target.
 //!
-//! The member first revokes the units that are not in its target, and keeps its epoch until it confirms that. It then enters the
-//! target's epoch and gets the units that are free. It gets the others with later heartbeats. The cost depends on the member's
-//! own units, not on the size of the group.
+//! The member first revokes the units that are not in its target, and keeps its epoch until it
+//! confirms that. It then enters the target's epoch and gets the units that are free. It gets the
+//! others with later heartbeats. The cost depends on the member's own units, not on the size of the
+//! group.
 
 use super::group::ManagedGroup;
 use super::kind::GroupType;
@@ -18,7 +19,9 @@ pub(super) enum TargetChange {
 }
 
 impl ManagedGroup {
-    /// Moves a member one step towards its target assignment (KIP-848). The member has sent `reported_epoch`, and `owned` if it has said which partitions or tasks it works on. Returns whether its assignment has changed.
+    /// Moves a member one step towards its target assignment (KIP-848). The member has sent
+    /// `reported_epoch`, and `owned` if it has said which partitions or tasks it works on. Returns
+    /// whether its assignment has changed.
     pub(super) fn reconcile(
         &mut self,
         context: &mut Context<'_>,
@@ -30,7 +33,8 @@ impl ManagedGroup {
         let Some(member) = self.membership.get(id) else {
             return false;
         };
-        // There is nothing to do if the member is at its target, or has not yet confirmed that it has revoked what it had to.
+        // There is nothing to do if the member is at its target, or has not yet confirmed that it
+        // has revoked what it had to.
         if (member.is_reconciled_to(self.target_epoch) && target_change == TargetChange::None)
             || self.may_still_own(owned, &member.current.revoking)
         {
@@ -63,7 +67,9 @@ impl ManagedGroup {
                 .any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
     }
 
-    /// Computes a member's next assignment on the way to its target. While it may still own units (partitions or tasks) outside of its target, it has to revoke them. After that it enters the target epoch, and gets those units of its target that no other member holds.
+    /// Computes a member's next assignment on the way to its target. While it may still own units
+    /// (partitions or tasks) outside of its target, it has to revoke them. After that it enters the
+    /// target epoch, and gets those units of its target that no other member holds.
     fn next_assignment(
         &self,
         member: &ManagedMember,
@@ -112,7 +118,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Stores a member's new current assignment and writes its record. Starts the rebalance timeout if the member has to revoke something.
+    /// Stores a member's new current assignment and writes its record. Starts the rebalance timeout
+    /// if the member has to revoke something.
     pub(super) fn set_current_assignment(
         &mut self,
         context: &mut Context<'_>,

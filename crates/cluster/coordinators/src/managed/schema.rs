@@ -1,7 +1,9 @@
-//! The records of managed groups in `__consumer_offsets`, in Kafka's schemas. All values have version 0.
+//! The records of managed groups in `__consumer_offsets`, in Kafka's schemas. All values have
+//! version 0.
 //!
-//! Kafka also stores a hash of the subscribed topics, and the topics that match a regular expression (key
-//! 16). Both can be computed from the metadata, so the hash is written as 0 and key 16 is skipped.
+//! Kafka also stores a hash of the subscribed topics, and the topics that match a regular
+//! expression (key 16). Both can be computed from the metadata, so the hash is written as 0 and key
+//! 16 is skipped.
 
 use super::codec::{Field, NO_TAGS, TaggedField, get, put};
 use super::error::DetailedGroupError;
@@ -22,8 +24,8 @@ use std::sync::Arc;
 pub(super) enum RecordType {
     Epoch,
     TargetEpoch,
-    /// The topics of a share group, or the topology of a streams group. For a consumer group only Kafka 4.0
-    /// wrote it.
+    /// The topics of a share group, or the topology of a streams group. For a consumer group only
+    /// Kafka 4.0 wrote it.
     Topics,
     Profile,
     Target,
@@ -35,7 +37,9 @@ impl RecordType {
     pub(super) const OF_GROUP: [Self; 3] = [Self::Epoch, Self::TargetEpoch, Self::Topics];
     pub(super) const OF_MEMBER: [Self; 3] = [Self::Profile, Self::Target, Self::Progress];
 
-    /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It differs by group type. `Profile` is a member's metadata, `Target` its target assignment, and `Progress` its current assignment.
+    /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It
+    /// differs by group type. `Profile` is a member's metadata, `Target` its target assignment, and
+    /// `Progress` its current assignment.
     fn key_version(self, group_type: GroupType) -> i16 {
         let (consumer, share, streams) = match self {
             Self::Epoch => (3, 11, 17),
@@ -62,7 +66,8 @@ pub(crate) struct RecordKey<'a> {
 }
 
 impl<'a> RecordKey<'a> {
-    /// Decodes the key of a record of a consumer, share or streams group. `None` for the keys of other records.
+    /// Decodes the key of a record of a consumer, share or streams group. `None` for the keys of
+    /// other records.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, MalformedRecord> {
         let mut reader = Reader::new(bytes);
         let key_version = reader.i16()?;
@@ -93,7 +98,8 @@ impl<'a> RecordKey<'a> {
         }))
     }
 
-    /// Encodes the key of a record in `__consumer_offsets`: the number of its type, the group id and, in a record about a member, the member id.
+    /// Encodes the key of a record in `__consumer_offsets`: the number of its type, the group id
+    /// and, in a record about a member, the member id.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = self
             .record_type
@@ -108,7 +114,8 @@ impl<'a> RecordKey<'a> {
     }
 }
 
-/// Rejects a record value of `bytes` that might not fit into one batch. A third of the batch is reserved for the records before it. `description` names the value in the error message.
+/// Rejects a record value of `bytes` that might not fit into one batch. A third of the batch is
+/// reserved for the records before it. `description` names the value in the error message.
 pub(super) fn check_record_size(
     config: &GroupConfig,
     description: &str,
@@ -122,7 +129,8 @@ pub(super) fn check_record_size(
     Err(GroupError::InvalidRequest.with_message(message))
 }
 
-/// An upper bound for the size of the current-assignment record of a member with these units. A source may be in two lists.
+/// An upper bound for the size of the current-assignment record of a member with these units. A
+/// source may be in two lists.
 pub(super) fn assignment_size_bound(units: &AssignmentUnits) -> usize {
     let id_sizes = AssignmentUnit::group_by_source(units)
         .into_iter()
@@ -146,7 +154,8 @@ pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, MalformedRecord> 
     }
 }
 
-/// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
+/// Encodes the record value with a member's metadata and subscription. Its fields depend on the
+/// kind of group.
 pub(super) fn encode_profile(group_type: GroupType, profile: &MemberProfile) -> Vec<u8> {
     let MemberProfile {
         subscription,
@@ -174,7 +183,8 @@ pub(super) fn encode_profile(group_type: GroupType, profile: &MemberProfile) -> 
     })
 }
 
-/// Decodes the record value with a member's metadata and subscription. Its fields depend on the type of group.
+/// Decodes the record value with a member's metadata and subscription. Its fields depend on the
+/// type of group.
 pub(super) fn decode_profile(
     group_type: GroupType,
     reader: &mut Reader<'_>,
@@ -219,7 +229,9 @@ pub(super) fn decode_profile(
 /// Topics or subtopologies, each with partitions and perhaps their epochs.
 type PartitionLists<Id> = Vec<(Id, Vec<i32>, TaggedField<Vec<i32>>)>;
 
-/// Encodes an assignment: one list of partitions by topic, or for a streams group the lists of active, standby and warm-up tasks. `unit_epochs` has the epoch in which each of `units` was assigned, in the same order; a target assignment has none.
+/// Encodes an assignment: one list of partitions by topic, or for a streams group the lists of
+/// active, standby and warm-up tasks. `unit_epochs` has the epoch in which each of `units` was
+/// assigned, in the same order; a target assignment has none.
 fn put_units<'a>(
     out: &mut Vec<u8>,
     group_type: GroupType,
@@ -250,7 +262,9 @@ fn put_units<'a>(
     }
 }
 
-/// Decodes an assignment: partitions by topic, or for a streams group the active, standby and warm-up tasks. Returns each unit with the epoch in which it was assigned, which is `default_epoch` if none is stored. Warm-up tasks become standby tasks.
+/// Decodes an assignment: partitions by topic, or for a streams group the active, standby and
+/// warm-up tasks. Returns each unit with the epoch in which it was assigned, which is
+/// `default_epoch` if none is stored. Warm-up tasks become standby tasks.
 fn get_units(
     reader: &mut Reader<'_>,
     group_type: GroupType,
@@ -258,7 +272,8 @@ fn get_units(
 ) -> Result<UnitEpochs, MalformedRecord> {
     let mut unit_epochs = UnitEpochs::new();
     let mut add = |source: UnitSource, partitions: Vec<i32>, epochs: TaggedField<Vec<i32>>| {
-        // Only partitions and tasks whose offsets are committed have an assignment epoch. The others get 0.
+        // Only partitions and tasks whose offsets are committed have an assignment epoch. The
+        // others get 0.
         let default_epochs = std::iter::repeat(if group_type.commits_offsets_for(&source) {
             default_epoch.max(0)
         } else {
@@ -308,7 +323,8 @@ fn member_state_codes(group_type: GroupType) -> [i8; 3] {
     }
 }
 
-/// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to revoke.
+/// Encodes the record value with a member's current assignment: its epochs, its state, and what it
+/// owns or has to revoke.
 pub(super) fn encode_current_assignment(
     group_type: GroupType,
     assignment: &CurrentAssignment,
@@ -342,7 +358,8 @@ pub(super) fn encode_current_assignment(
     })
 }
 
-/// Decodes the record value with a member's current assignment. A share group stores nothing to revoke.
+/// Decodes the record value with a member's current assignment. A share group stores nothing to
+/// revoke.
 pub(super) fn decode_current_assignment(
     group_type: GroupType,
     reader: &mut Reader<'_>,
@@ -355,7 +372,8 @@ pub(super) fn decode_current_assignment(
         get_units(reader, group_type, epoch)?
     };
     let [stable, ..] = member_state_codes(group_type);
-    // A member that is neither stable nor revoking waits for other members to release partitions or tasks.
+    // A member that is neither stable nor revoking waits for other members to release partitions or
+    // tasks.
     let has_unreleased_units = state != stable && revoking.is_empty();
     Ok(CurrentAssignment {
         epoch,
@@ -373,9 +391,11 @@ pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
 /// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery_epoch`].
 type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, TaggedField<i32, 100>)>;
 
-/// Encodes Kafka's record of the topics that a share group has used. All are written as initialized, and none as initializing or deleting.
+/// Encodes Kafka's record of the topics that a share group has used. All are written as
+/// initialized, and none as initializing or deleting.
 ///
-/// A tagged field has the leader epoch of the last unclean election of the group's state partition before it used the topic. It is left out if there was none.
+/// A tagged field has the leader epoch of the last unclean election of the group's state partition
+/// before it used the topic. It is left out if there was none.
 pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
     let recovery = |topic: &ShareTopic| {
         TaggedField(Some(topic.state_recovery_epoch.0).filter(|epoch| *epoch > 0))
@@ -393,9 +413,11 @@ pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopi
     encode_value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), NO_TAGS))
 }
 
-/// Decodes Kafka's record of the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
+/// Decodes Kafka's record of the topics that a share group has used. A topic that is gaining
+/// partitions appears twice, the larger entry last.
 ///
-/// The tagged field has the leader epoch of the last unclean election of the group's state partition before it used the topic, or zero if absent.
+/// The tagged field has the leader epoch of the last unclean election of the group's state
+/// partition before it used the topic, or zero if absent.
 pub(super) fn decode_share_topics(
     reader: &mut Reader<'_>,
 ) -> Result<Vec<ShareTopic>, MalformedRecord> {

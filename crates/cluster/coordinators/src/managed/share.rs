@@ -1,7 +1,7 @@
 //! The topics that a share group has used.
 //!
-//! The state of a queue is in another topic, by partition. This list says where to look when the group is
-//! described or deleted. A topic is recorded before any member gets one of its partitions.
+//! The state of a queue is in another topic, by partition. This list says where to look when the
+//! group is described or deleted. A topic is recorded before any member gets one of its partitions.
 
 use super::cluster::{ClusterView, TopicInfos};
 use super::error::DetailedGroupError;
@@ -13,8 +13,8 @@ use crate::group::context::Context;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Applies `change` to the topics that a share group has used, and returns those that still exist. Only an empty group can be
-    /// changed.
+    /// Applies `change` to the topics that a share group has used, and returns those that still
+    /// exist. Only an empty group can be changed.
     pub(crate) fn change_share_topics(
         &mut self,
         context: &mut Context<'_>,
@@ -48,7 +48,8 @@ impl ManagedGroup {
         })
     }
 
-    /// Records that the share group uses the topics in `topic_infos`, before their partitions are assigned.
+    /// Records that the share group uses the topics in `topic_infos`, before their partitions are
+    /// assigned.
     pub(super) fn add_subscribed_share_topics(
         &mut self,
         context: &mut Context<'_>,
@@ -61,7 +62,8 @@ impl ManagedGroup {
         self.add_share_topics(context, view, topics.collect())
     }
 
-    /// Adds `topics` to those for which the share group may have state, and forgets those that were deleted. Writes a record if the list changes, and fails if that record would be too large.
+    /// Adds `topics` to those for which the share group may have state, and forgets those that were
+    /// deleted. Writes a record if the list changes, and fails if that record would be too large.
     fn add_share_topics(
         &mut self,
         context: &mut Context<'_>,
@@ -70,7 +72,8 @@ impl ManagedGroup {
     ) -> Result<(), DetailedGroupError> {
         let mut share_topics = self.share_topics.clone();
         share_topics.retain(|id, _| view.topics.topic_name(*id).is_some());
-        // Remember the last unclean election of the group's state partition. After a later one, missing state may have been lost.
+        // Remember the last unclean election of the group's state partition. After a later one,
+        // missing state may have been lost.
         let state_recovery_epoch = view.topics.last_share_state_recovery_epoch(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
             let entry = share_topics.entry(topic.id).or_insert(ShareTopic {

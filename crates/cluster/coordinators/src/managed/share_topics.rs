@@ -13,8 +13,9 @@ pub struct ShareTopic {
     pub name: Arc<str>,
     /// The number of its partitions.
     pub partitions: i32,
-    /// The epoch of the last recovery of the group's queue state, as of when the group began to use the topic. After a later
-    /// recovery, a queue that has no state may have lost it. The group sets this field.
+    /// The epoch of the last recovery of the group's queue state, as of when the group began to use
+    /// the topic. After a later recovery, a queue that has no state may have lost it. The group
+    /// sets this field.
     pub state_recovery_epoch: LeaderEpoch,
 }
 

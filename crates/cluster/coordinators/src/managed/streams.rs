@@ -1,4 +1,5 @@
-//! What a heartbeat does in a streams group: it adopts the topology, follows its topics, and reports the status.
+//! What a heartbeat does in a streams group: it adopts the topology, follows its topics, and
+//! reports the status.
 
 use super::application::sort_subtopologies;
 use super::cluster::ClusterView;
@@ -14,7 +15,9 @@ use crate::limits;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Compares the topology of a joining member with that of the streams group. The first member of an empty group sets it. A member with an older topology epoch may join, but any other difference is an error.
+    /// Compares the topology of a joining member with that of the streams group. The first member
+    /// of an empty group sets it. A member with an older topology epoch may join, but any other
+    /// difference is an error.
     pub(super) fn adopt_topology(
         &mut self,
         context: &mut Context<'_>,
@@ -37,7 +40,9 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Recomputes the layout of a streams group (the partition counts of its topics, and what is missing) if the cluster's topics have changed. Bumps the group epoch if the group becomes ready, or stops being ready.
+    /// Recomputes the layout of a streams group (the partition counts of its topics, and what is
+    /// missing) if the cluster's topics have changed. Bumps the group epoch if the group becomes
+    /// ready, or stops being ready.
     pub(super) fn refresh_topology_layout(
         &mut self,
         context: &mut Context<'_>,
@@ -56,7 +61,8 @@ impl ManagedGroup {
         let layout = streams.topology.layout(&*view.topics);
         if layout != streams.layout {
             streams.layout = layout;
-            // The endpoints for interactive queries list partitions, so the members have to get them again.
+            // The endpoints for interactive queries list partitions, so the members have to get
+            // them again.
             streams.bump_endpoints_epoch();
         }
         if streams.is_ready != streams.layout.blocking_status.is_none() {
@@ -65,7 +71,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Remembers the fields of a streams heartbeat that are not stored in records: a shutdown request and the task offsets.
+    /// Remembers the fields of a streams heartbeat that are not stored in records: a shutdown
+    /// request and the task offsets.
     pub(super) fn update_streams_fields(&mut self, request: &Heartbeat) {
         let member_count = self.membership.members.len();
         let Some(member) = self.membership.members.get_mut(&request.member_id) else {
@@ -84,8 +91,8 @@ impl ManagedGroup {
         }
     }
 
-    /// Builds the streams part of a heartbeat's reply: the statuses, the internal topics to create, and the endpoints if the
-    /// member does not have the current ones.
+    /// Builds the streams part of a heartbeat's reply: the statuses, the internal topics to create,
+    /// and the endpoints if the member does not have the current ones.
     pub(super) fn streams_reply(
         &mut self,
         context: &Context<'_>,

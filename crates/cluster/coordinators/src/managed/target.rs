@@ -1,10 +1,10 @@
 //! Decides when the assignor runs, and stores its result.
 //!
-//! The assignor runs inside a heartbeat, at most once in each assignment interval. Members that join
-//! together therefore share a few runs. Only targets that have changed get a record.
+//! The assignor runs inside a heartbeat, at most once in each assignment interval. Members that
+//! join together therefore share a few runs. Only targets that have changed get a record.
 //!
-//! After a replay the assignor runs once, and the epoch rises only if the result differs. That covers
-//! topics that changed meanwhile, and targets of which only a part reached the log.
+//! After a replay the assignor runs once, and the epoch rises only if the result differs. That
+//! covers topics that changed meanwhile, and targets of which only a part reached the log.
 
 use super::assignors;
 use super::assignors::pool::TopicPool;
@@ -20,7 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Runs the assignor if the target assignment is outdated, because the group epoch, the group's settings or its topics have changed. The assignor runs at most once in each assignment interval, which grows with the size of the group.
+    /// Runs the assignor if the target assignment is outdated, because the group epoch, the group's
+    /// settings or its topics have changed. The assignor runs at most once in each assignment
+    /// interval, which grows with the size of the group.
     pub(super) fn update_target_assignment(
         &mut self,
         context: &mut Context<'_>,
@@ -64,7 +66,8 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// The id and size of every existing topic that the group reads by name, by regular expression or through its topology.
+    /// The id and size of every existing topic that the group reads by name, by regular expression
+    /// or through its topology.
     fn subscribed_topic_infos(&mut self, view: &ClusterView) -> TopicInfos {
         self.patterns
             .values_mut()
@@ -85,7 +88,8 @@ impl ManagedGroup {
             .collect()
     }
 
-    /// Runs the group's assignor over the topics in `topic_infos`, and writes a record for each member whose target assignment has changed.
+    /// Runs the group's assignor over the topics in `topic_infos`, and writes a record for each
+    /// member whose target assignment has changed.
     fn run_assignor(
         &mut self,
         context: &mut Context<'_>,
@@ -93,7 +97,8 @@ impl ManagedGroup {
         topic_infos: &TopicInfos,
     ) -> Result<(), DetailedGroupError> {
         let mut members: Vec<&ManagedMember> = self.membership.iter().collect();
-        // Sort by instance id, so that a static member keeps its position when it returns with another member id.
+        // Sort by instance id, so that a static member keeps its position when it returns with
+        // another member id.
         members.sort_by_key(|member| member.profile.instance_id.as_ref().unwrap_or(&member.id));
         let pools = self.pool_topics_by_subscribers(&members, topic_infos);
         let targets = match (self.group_type, self.preferred_assignor(&view.group_config)) {
@@ -177,7 +182,9 @@ impl ManagedGroup {
             .unwrap_or(Assignor::Uniform)
     }
 
-    /// Groups the topics into pools, each with the topics that have the same subscribers. A subscriber is an index into `members`. Members with equal subscriptions form a class, and are looked at together.
+    /// Groups the topics into pools, each with the topics that have the same subscribers. A
+    /// subscriber is an index into `members`. Members with equal subscriptions form a class, and
+    /// are looked at together.
     fn pool_topics_by_subscribers(
         &self,
         members: &[&ManagedMember],

@@ -1,8 +1,8 @@
 //! The topology of a Kafka Streams application, and the partition counts that follow from it.
 //!
-//! A subtopology has as many tasks as its largest input has partitions. Its changelogs get that many
-//! partitions. So do the repartition topics that it writes, unless the application or a join sets their
-//! size.
+//! A subtopology has as many tasks as its largest input has partitions. Its changelogs get that
+//! many partitions. So do the repartition topics that it writes, unless the application or a join
+//! sets their size.
 
 use super::cluster::Topics;
 use super::error::DetailedGroupError;
@@ -91,7 +91,9 @@ impl Subtopology {
             .unwrap_or(0)
     }
 
-    /// Gives the repartition topics of a join the partition count of the topics that they are joined with. Only topics without a configured count are changed; if all are such, they get their largest count. Fails with a message if fixed counts differ.
+    /// Gives the repartition topics of a join the partition count of the topics that they are
+    /// joined with. Only topics without a configured count are changed; if all are such, they get
+    /// their largest count. Fails with a message if fixed counts differ.
     fn align_copartitioned(
         &self,
         join: &Copartition,
@@ -230,7 +232,9 @@ impl Topology {
         readers
     }
 
-    /// Given the partition counts of the source topics, adds those of the repartition topics. Unless its count is configured, such a topic gets that of the largest input of the subtopology that writes it. Larger counts spread first, so each subtopology is visited once.
+    /// Given the partition counts of the source topics, adds those of the repartition topics.
+    /// Unless its count is configured, such a topic gets that of the largest input of the
+    /// subtopology that writes it. Larger counts spread first, so each subtopology is visited once.
     fn propagate_partition_counts(&self, mut partition_counts: PartitionCounts) -> PartitionCounts {
         let configured = self.internal_topics().filter(|topic| topic.partitions > 0);
         partition_counts
@@ -258,7 +262,8 @@ impl Topology {
         partition_counts
     }
 
-    /// Applies the topology to the cluster's topics: computes their partition counts, and finds the missing ones. If no task can run, the layout says why.
+    /// Applies the topology to the cluster's topics: computes their partition counts, and finds the
+    /// missing ones. If no task can run, the layout says why.
     pub(super) fn layout(&self, topics: &dyn Topics) -> TopologyLayout {
         let blocked = |status, detail| TopologyLayout {
             blocking_status: Some((status, detail)),
@@ -279,8 +284,9 @@ impl Topology {
             .unwrap_or_else(|detail| blocked(Status::IncorrectlyPartitionedTopics, detail))
     }
 
-    /// Computes the partition counts of all topics, and finds the internal topics that are missing. The source topics must exist.
-    /// Fails with a message if a topic has the wrong number of partitions, or if there are too many tasks.
+    /// Computes the partition counts of all topics, and finds the internal topics that are missing.
+    /// The source topics must exist. Fails with a message if a topic has the wrong number of
+    /// partitions, or if there are too many tasks.
     fn compute_layout(&self, topics: &dyn Topics) -> Result<TopologyLayout, String> {
         let actual_count = |name: &str| topics.topic_info(name).map(|info| info.partitions);
         let sources = self

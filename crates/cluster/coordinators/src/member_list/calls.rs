@@ -1,7 +1,7 @@
 //! The requests to a member list, and their response.
 //!
-//! They are sent between nodes in a positional encoding, and [`ManagedMember`] and [`Filter`] are stored in it. So add new variants at
-//! the end.
+//! They are sent between nodes in a positional encoding, and [`ManagedMember`] and [`Filter`] are
+//! stored in it. So add new variants at the end.
 
 use std::sync::Arc;
 
@@ -88,7 +88,8 @@ pub struct Commit {
 /// The response to any request. Only the fields that the request asks for are filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberListResponse {
-    /// After [`MemberListRequest::Register`] and [`MemberListRequest::Leave`], a number that changes with the set of members.
+    /// After [`MemberListRequest::Register`] and [`MemberListRequest::Leave`], a number that
+    /// changes with the set of members.
     pub fingerprint: u64,
     /// The call has changed that set.
     pub is_changed: bool,

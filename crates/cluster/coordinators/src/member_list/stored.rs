@@ -1,4 +1,5 @@
-//! The records of a member list in `__consumer_offsets`: one for each member and lock. See docs/format/member-lists.md.
+//! The records of a member list in `__consumer_offsets`: one for each member and lock. See
+//! docs/format/member-lists.md.
 
 use std::sync::Arc;
 

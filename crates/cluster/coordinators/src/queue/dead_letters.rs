@@ -1,7 +1,8 @@
 //! Builds one batch for a dead-letter topic, with the headers of KIP-1191.
 //!
-//! Every dead record gets a dead letter. It has only the record's topic, partition and offset if the record is no longer in the
-//! log, or if the dead-letter topic would refuse a copy as too large.
+//! Every dead record gets a dead letter. It has only the record's topic, partition and offset if
+//! the record is no longer in the log, or if the dead-letter topic would refuse a copy as too
+//! large.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,7 +43,9 @@ pub struct DeadLetterBatch {
 }
 
 impl DeadLetterBatch {
-    /// Starts an empty batch of at most `bytes_max` for a dead-letter topic. `source` is the group, the topic and the partition of the records to dead-letter. `dead_ranges` has their offsets, in order.
+    /// Starts an empty batch of at most `bytes_max` for a dead-letter topic. `source` is the group,
+    /// the topic and the partition of the records to dead-letter. `dead_ranges` has their offsets,
+    /// in order.
     #[must_use]
     pub fn new(
         source: (Arc<str>, Arc<str>, i32),
@@ -63,7 +66,8 @@ impl DeadLetterBatch {
         }
     }
 
-    /// Adds the source topic's id to dead letters without a copy, so that they cannot refer to a later topic with the same name.
+    /// Adds the source topic's id to dead letters without a copy, so that they cannot refer to a
+    /// later topic with the same name.
     #[must_use]
     pub fn with_topic_id(self, id: String) -> DeadLetterBatch {
         DeadLetterBatch {
@@ -92,9 +96,12 @@ impl DeadLetterBatch {
         self.add(None);
     }
 
-    /// Adds dead letters with copies of the original records, taken from the log batch in `bytes`. It handles the next record that needs a dead letter, and all further ones up to the end of that batch.
+    /// Adds dead letters with copies of the original records, taken from the log batch in `bytes`.
+    /// It handles the next record that needs a dead letter, and all further ones up to the end of
+    /// that batch.
     ///
-    /// The batch must be the first that the log has at or after that record. A record that the batch lacks gets a dead letter without a copy.
+    /// The batch must be the first that the log has at or after that record. A record that the
+    /// batch lacks gets a dead letter without a copy.
     pub fn add_copies(&mut self, bytes: &[u8]) -> Result<(), BatchError> {
         let batch = Batch::parse(bytes)?;
         batch.check_crc()?;
@@ -113,7 +120,8 @@ impl DeadLetterBatch {
                 .is_some()
             {}
             let record = records.next_if(|record| offset_of(record) == dead_offset);
-            // A record without a message id header gets the id that its position in the source log gives it.
+            // A record without a message id header gets the id that its position in the source log
+            // gives it.
             let message_id = record
                 .as_ref()
                 .filter(|original| !{ original.headers }.any(is_id_header))
@@ -144,7 +152,9 @@ impl DeadLetterBatch {
         self.add_with_message_id(original, None);
     }
 
-    /// Adds the dead letter for the next dead record, with the headers of KIP-1191, or completes the batch if it is full. The dead letter has a copy of `original` unless that would be too large. `message_id` is the id that `original` derives from its topic, partition and offset.
+    /// Adds the dead letter for the next dead record, with the headers of KIP-1191, or completes
+    /// the batch if it is full. The dead letter has a copy of `original` unless that would be too
+    /// large. `message_id` is the id that `original` derives from its topic, partition and offset.
     fn add_with_message_id(&mut self, original: Option<&Record<'_>>, message_id: Option<&str>) {
         let Some(dead_range) = self.remaining.front().cloned() else {
             return;

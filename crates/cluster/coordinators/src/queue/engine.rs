@@ -1,7 +1,8 @@
 //! The queue of one group on one partition.
 //!
-//! Records from `end` on were never delivered. A record below `end` is either open or done, and only open
-//! records take memory. So a record that keeps failing does not limit how far the others get ahead of it.
+//! Records from `end` on were never delivered. A record below `end` is either open or done, and
+//! only open records take memory. So a record that keeps failing does not limit how far the others
+//! get ahead of it.
 
 mod direct;
 mod leases;
@@ -31,13 +32,15 @@ pub struct SharePartition {
     /// Progress that the driver has not taken yet.
     unstored_changes: ProgressRanges,
     version: u64,
-    /// How many records were discarded after their last delivery, without a dead-letter topic, since the driver last took this
-    /// count.
+    /// How many records were discarded after their last delivery, without a dead-letter topic,
+    /// since the driver last took this count.
     exhausted_count: i64,
 }
 
 impl SharePartition {
-    /// Rebuilds a share group's delivery state for one partition from its stored start offset and `ranges`, which are in order. Offsets between the ranges are available. A stored hold is a lease or a retry delay, and stays in effect.
+    /// Rebuilds a share group's delivery state for one partition from its stored start offset and
+    /// `ranges`, which are in order. Offsets between the ranges are available. A stored hold is a
+    /// lease or a retry delay, and stays in effect.
     #[must_use]
     pub fn restore(
         start_offset: Offset,
@@ -58,7 +61,8 @@ impl SharePartition {
             end_offset = end_offset.max(offsets.end);
             let (deliveries, phase) = match range.progress {
                 RecordDeliveryState::Done => continue,
-                // Keep the holds only up to the limit on in-flight records, because each leased record takes memory.
+                // Keep the holds only up to the limit on in-flight records, because each leased
+                // record takes memory.
                 RecordDeliveryState::Failed(count, Some(hold))
                     if offsets.end - offsets.start
                         <= OPEN_RECORDS_MAX - in_flight.acquired_count() =>
@@ -135,7 +139,8 @@ impl SharePartition {
         open.chain([self.end_offset..Offset::MAX])
     }
 
-    /// Counts the records from `from` to [`SharePartition::end_offset`] that are not done, by their delivery state. Those that wait for the dead-letter topic are left out.
+    /// Counts the records from `from` to [`SharePartition::end_offset`] that are not done, by their
+    /// delivery state. Those that wait for the dead-letter topic are left out.
     #[must_use]
     pub fn count_in_flight(&self, from: Offset) -> InFlightCounts {
         let mut counts = InFlightCounts::default();
@@ -151,7 +156,8 @@ impl SharePartition {
         counts
     }
 
-    /// Describes the unfinished records at or after `from` for an operator, as at most `ranges_max` ranges of records in the same delivery state.
+    /// Describes the unfinished records at or after `from` for an operator, as at most `ranges_max`
+    /// ranges of records in the same delivery state.
     #[must_use]
     pub fn describe_in_flight(&self, from: Offset, ranges_max: usize) -> InFlightSnapshot {
         let ranges = self
@@ -176,7 +182,8 @@ impl SharePartition {
         }
     }
 
-    /// The first offset at or after `from` that a fetch within `budget` can acquire, if the log has a record there.
+    /// The first offset at or after `from` that a fetch within `budget` can acquire, if the log has
+    /// a record there.
     #[must_use]
     pub fn next_acquirable_offset(
         &self,
@@ -191,16 +198,20 @@ impl SharePartition {
         Some(delivery.offsets.start)
     }
 
-    /// The first records at or after `from` that one fetch can acquire together: a range that is available for redelivery, or else new records. `None` if the limits on in-flight records allow none.
+    /// The first records at or after `from` that one fetch can acquire together: a range that is
+    /// available for redelivery, or else new records. `None` if the limits on in-flight records
+    /// allow none.
     ///
-    /// A strict `budget` limits the records exactly. Otherwise the response may take the rest of its last batch.
+    /// A strict `budget` limits the records exactly. Otherwise the response may take the rest of
+    /// its last batch.
     fn next_delivery(
         &self,
         from: Offset,
         budget: &FetchBudget,
         config: &QueueConfig,
     ) -> Option<Delivery> {
-        // A record's last retry must be alone in its response, so that its failure does not count against other records. So it only fits while the response is empty.
+        // A record's last retry must be alone in its response, so that its failure does not count
+        // against other records. So it only fits while the response is empty.
         let fits = |range: &&InFlightRange| {
             budget.is_unused || !is_last_retry(range.delivery_count.saturating_add(1), config)
         };
@@ -235,7 +246,8 @@ impl SharePartition {
         })
     }
 
-    /// Acquires for the consumer `holder` the available records of one `batch`, within the fetch's `budget`, and adds them to `deliveries`. Returns whether it acquired any.
+    /// Acquires for the consumer `holder` the available records of one `batch`, within the fetch's
+    /// `budget`, and adds them to `deliveries`. Returns whether it acquired any.
     pub fn acquire(
         &mut self,
         holder: &ConsumerId,
@@ -290,7 +302,8 @@ impl SharePartition {
         budget.remaining < remaining_before
     }
 
-    /// Marks offsets as done because the log has nothing to deliver at them. Records that a consumer has acquired stay with it. Returns how many offsets became done.
+    /// Marks offsets as done because the log has nothing to deliver at them. Records that a
+    /// consumer has acquired stay with it. Returns how many offsets became done.
     pub fn skip(&mut self, offsets: Range<Offset>) -> i64 {
         // These records will not be delivered, so their ordering keys need not be read any more.
         self.key_order.forget_unknown_keys(&offsets);
@@ -309,7 +322,8 @@ impl SharePartition {
             self.record_progress(overlap, RecordDeliveryState::Done);
         }
 
-        // Skip the records that were never delivered too, if the range continues where the delivered ones end.
+        // Skip the records that were never delivered too, if the range continues where the
+        // delivered ones end.
         if offsets.contains(&self.end_offset) {
             skipped += offsets.end - self.end_offset;
             self.record_progress(self.end_offset..offsets.end, RecordDeliveryState::Done);
@@ -318,7 +332,8 @@ impl SharePartition {
         skipped
     }
 
-    /// Applies a consumer's acknowledgements: all of them, or none if one names a record that `holder` has not acquired. They have to be in the order of their offsets.
+    /// Applies a consumer's acknowledgements: all of them, or none if one names a record that
+    /// `holder` has not acquired. They have to be in the order of their offsets.
     pub fn acknowledge(
         &mut self,
         holder: &ConsumerId,
@@ -385,7 +400,8 @@ impl SharePartition {
         self.in_flight.next_timer().map(|(until, _)| until)
     }
 
-    /// Expires the acquisition locks and retry delays that have ended by `now`. An expired lock counts as a failed delivery.
+    /// Expires the acquisition locks and retry delays that have ended by `now`. An expired lock
+    /// counts as a failed delivery.
     pub fn tick(&mut self, now: Duration, config: &QueueConfig) {
         while let Some((_, offsets)) = self
             .in_flight
@@ -405,8 +421,9 @@ impl SharePartition {
         }
     }
 
-    /// The records that wait for the dead-letter topic. The driver stores the current version before it writes
-    /// them there. Otherwise the next leader could deliver a record that has a dead letter.
+    /// The records that wait for the dead-letter topic. The driver stores the current version
+    /// before it writes them there. Otherwise the next leader could deliver a record that has a
+    /// dead letter.
     pub fn dead_ranges(&self) -> impl Iterator<Item = DeadRange> {
         self.in_flight.dead().filter_map(|range| match range.state {
             DeliveryState::Dead(cause) => Some(DeadRange {
@@ -418,7 +435,8 @@ impl SharePartition {
         })
     }
 
-    /// Marks the records that waited for the dead-letter topic as done, once that topic has acknowledged them. Other records among `offsets` do not change.
+    /// Marks the records that waited for the dead-letter topic as done, once that topic has
+    /// acknowledged them. Other records among `offsets` do not change.
     pub fn mark_dead_lettered(&mut self, offsets: &Range<Offset>) {
         for range in self.in_flight.take(offsets) {
             match range.state {
@@ -436,13 +454,14 @@ impl SharePartition {
         self.version
     }
 
-    /// Raises the version to force a write although nothing has changed. The write fails if the stored state no longer belongs to
-    /// this queue.
+    /// Raises the version to force a write although nothing has changed. The write fails if the
+    /// stored state no longer belongs to this queue.
     pub fn force_write(&mut self) {
         self.version += 1;
     }
 
-    /// Takes the start offset and the progress since the last call. Once they are stored, so is the current version.
+    /// Takes the start offset and the progress since the last call. Once they are stored, so is the
+    /// current version.
     pub fn take_changes(&mut self) -> (Offset, Vec<StateRange>) {
         let start = self.start_offset();
         let mut changes = std::mem::take(&mut self.unstored_changes);
@@ -455,12 +474,14 @@ impl SharePartition {
         std::mem::take(&mut self.exhausted_count)
     }
 
-    /// Puts back changes from [`SharePartition::take_changes`] whose write may have failed, so that the next write repeats them.
+    /// Puts back changes from [`SharePartition::take_changes`] whose write may have failed, so that
+    /// the next write repeats them.
     pub fn restore_changes(&mut self, ranges: &[StateRange]) {
         self.unstored_changes.merge(None, ranges);
     }
 
-    /// Handles a failed delivery of the records in `range`: schedules a retry after the backoff, or gives the records up after their last delivery.
+    /// Handles a failed delivery of the records in `range`: schedules a retry after the backoff, or
+    /// gives the records up after their last delivery.
     fn fail_delivery(&mut self, range: InFlightRange, now: Duration, config: &QueueConfig) {
         if range.delivery_count >= config.deliveries_max {
             return self.give_up(range, DeadLetterCause::Exhausted, config);
@@ -478,7 +499,8 @@ impl SharePartition {
         self.in_flight.insert(InFlightRange { state, ..range });
     }
 
-    /// Stops delivering the records in `range`. They wait for the dead-letter topic if the group has one, and are discarded otherwise.
+    /// Stops delivering the records in `range`. They wait for the dead-letter topic if the group
+    /// has one, and are discarded otherwise.
     fn give_up(&mut self, range: InFlightRange, cause: DeadLetterCause, config: &QueueConfig) {
         if !config.has_dead_letter_topic {
             if cause == DeadLetterCause::Exhausted {
@@ -496,7 +518,8 @@ impl SharePartition {
         });
     }
 
-    /// Records progress for the next write. Records that are done unblock the next records with their ordering keys.
+    /// Records progress for the next write. Records that are done unblock the next records with
+    /// their ordering keys.
     fn record_progress(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
         if progress == RecordDeliveryState::Done {
             self.key_order
@@ -509,8 +532,9 @@ impl SharePartition {
     }
 }
 
-/// Whether delivery number `delivery` is a last retry, which must be the only record of its response. A record that crashes its
-/// consumer fails all records of the same response, and only the culprit should be discarded.
+/// Whether delivery number `delivery` is a last retry, which must be the only record of its
+/// response. A record that crashes its consumer fails all records of the same response, and only
+/// the culprit should be discarded.
 fn is_last_retry(delivery: i16, config: &QueueConfig) -> bool {
     delivery > 1 && delivery >= config.deliveries_max
 }

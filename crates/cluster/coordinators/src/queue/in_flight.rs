@@ -1,6 +1,7 @@
 //! The in-flight records of a queue: those that were delivered and are not done.
 //!
-//! They are kept as ranges that do not overlap. Indexes by state keep a fetch cheap, however many records wait for a retry.
+//! They are kept as ranges that do not overlap. Indexes by state keep a fetch cheap, however many
+//! records wait for a retry.
 
 use deadlines::Deadlines;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,8 @@ pub(super) struct InFlightRange {
     pub(super) state: DeliveryState,
 }
 
-/// All ranges of in-flight records. They are keyed by their end offsets, so that a look-up finds the first range at or after an offset.
+/// All ranges of in-flight records. They are keyed by their end offsets, so that a look-up finds
+/// the first range at or after an offset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlightRecords {
     ranges: BTreeMap<Offset, InFlightRange>,
@@ -76,7 +78,8 @@ impl InFlightRecords {
         Some((until, self.ranges.get(end)?.offsets.clone()))
     }
 
-    /// Inserts a range of records, none of which may be in flight yet. Merges it with the range before it if their states are equal.
+    /// Inserts a range of records, none of which may be in flight yet. Merges it with the range
+    /// before it if their states are equal.
     pub(super) fn insert(&mut self, mut range: InFlightRange) {
         if range.offsets.is_empty() {
             return;
@@ -119,7 +122,8 @@ impl InFlightRecords {
         self.ranges.insert(end, range);
     }
 
-    /// Removes the in-flight records among `offsets`, and returns them in order. Ranges that overlap only in part are split.
+    /// Removes the in-flight records among `offsets`, and returns them in order. Ranges that
+    /// overlap only in part are split.
     pub(super) fn take(&mut self, offsets: &Range<Offset>) -> Vec<InFlightRange> {
         let overlapping = self
             .ranges_from(offsets.start)

@@ -1,6 +1,7 @@
 //! Which open records have to be processed one after the other.
 //!
-//! Ordering keys are not stored: a new leader meets the in-flight records in the order of their offsets, and learns their keys again.
+//! Ordering keys are not stored: a new leader meets the in-flight records in the order of their
+//! offsets, and learns their keys again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -57,7 +58,8 @@ impl KeyOrder {
         }
     }
 
-    /// Removes the records at `offsets`, which are done. Returns the records that have become the first in flight with their ordering keys.
+    /// Removes the records at `offsets`, which are done. Returns the records that have become the
+    /// first in flight with their ordering keys.
     pub(super) fn remove_range(&mut self, offsets: &Range<Offset>) -> Vec<Offset> {
         self.forget_unknown_keys(offsets);
         let mut heads = Vec::new();

@@ -1,7 +1,8 @@
 //! The progress of a queue's records, as ranges.
 //!
-//! Adding keeps the higher progress of each record, so the order of additions does not matter. Ranges do
-//! not overlap, none begins below the start, and neighbours with the same progress are one range.
+//! Adding keeps the higher progress of each record, so the order of additions does not matter.
+//! Ranges do not overlap, none begins below the start, and neighbours with the same progress are
+//! one range.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +10,8 @@ use std::ops::Range;
 use records::Offset;
 use records::delivery::{RecordDeliveryState, StateRange};
 
-/// The progress of a queue: its start offset, below which all records are done, and the progress of ranges after it.
+/// The progress of a queue: its start offset, below which all records are done, and the progress of
+/// ranges after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProgressRanges {
     start: Option<Offset>,
@@ -33,7 +35,8 @@ impl ProgressRanges {
             .unwrap_or_default()
     }
 
-    /// The number of ranges plus the number of their holds, because a hold takes about as many bytes as a range.
+    /// The number of ranges plus the number of their holds, because a hold takes about as many
+    /// bytes as a range.
     pub(super) fn len(&self) -> usize {
         self.ranges.len() + self.hold_count
     }
@@ -43,7 +46,8 @@ impl ProgressRanges {
         self.done_count
     }
 
-    /// The offset ranges that are not done, in order: the gaps between the done ranges. Some may be empty.
+    /// The offset ranges that are not done, in order: the gaps between the done ranges. Some may be
+    /// empty.
     pub(super) fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
         let done = self
             .ranges
@@ -65,7 +69,9 @@ impl ProgressRanges {
         self.ranges.iter().map(range).collect()
     }
 
-    /// Merges stored delivery states into these. First raises the start offset to `start`, and drops the ranges below it. Then each offset of `ranges` keeps the more advanced of its two states.
+    /// Merges stored delivery states into these. First raises the start offset to `start`, and
+    /// drops the ranges below it. Then each offset of `ranges` keeps the more advanced of its two
+    /// states.
     pub(super) fn merge(&mut self, start: Option<Offset>, ranges: &[StateRange]) {
         self.start = self.start.max(start);
         if let Some(start) = self.start {
@@ -79,7 +85,8 @@ impl ProgressRanges {
         }
     }
 
-    /// Advances the delivery state (`progress`) of `offsets`. An offset whose state is further advanced keeps it. Ranges that overlap only in part are split.
+    /// Advances the delivery state (`progress`) of `offsets`. An offset whose state is further
+    /// advanced keeps it. Ranges that overlap only in part are split.
     pub(super) fn add(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
         let mut cursor = offsets.start.max(self.start.unwrap_or_default());
         let end = offsets.end;
@@ -87,7 +94,8 @@ impl ProgressRanges {
             std::iter::from_fn(|| self.take_last_overlapping(cursor..end)).collect();
         for (old_range, old_progress) in overlapping.into_iter().rev() {
             let overlap = old_range.start.max(cursor)..old_range.end.min(end);
-            // Insert the old part before the overlap, the gap before it, the overlap, and the old part after it. Empty ranges are ignored.
+            // Insert the old part before the overlap, the gap before it, the overlap, and the old
+            // part after it. Empty ranges are ignored.
             self.insert_range(old_range.start..cursor, old_progress);
             self.insert_range(cursor..old_range.start, progress);
             cursor = overlap.end;
@@ -97,7 +105,8 @@ impl ProgressRanges {
         self.insert_range(cursor..end, progress);
     }
 
-    /// Removes and returns the last range that overlaps `offsets`, with its delivery state. Updates the counts of done records and of holds (leases or retry delays).
+    /// Removes and returns the last range that overlaps `offsets`, with its delivery state. Updates
+    /// the counts of done records and of holds (leases or retry delays).
     fn take_last_overlapping(
         &mut self,
         offsets: Range<Offset>,
@@ -114,7 +123,9 @@ impl ProgressRanges {
         Some((first..end, progress))
     }
 
-    /// Inserts a range that overlaps no other, and merges it with neighbours that have the same delivery state (`progress`). Updates the counts of done records and of holds (leases or retry delays).
+    /// Inserts a range that overlaps no other, and merges it with neighbours that have the same
+    /// delivery state (`progress`). Updates the counts of done records and of holds (leases or
+    /// retry delays).
     fn insert_range(&mut self, mut offsets: Range<Offset>, progress: RecordDeliveryState) {
         if offsets.is_empty() {
             return;
@@ -145,7 +156,8 @@ impl ProgressRanges {
     }
 }
 
-/// How many of `offsets` a share group has not finished, given its start offset and the stored progress `ranges` after it.
+/// How many of `offsets` a share group has not finished, given its start offset and the stored
+/// progress `ranges` after it.
 #[must_use]
 pub fn count_unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
     let from = offsets.start.max(start);

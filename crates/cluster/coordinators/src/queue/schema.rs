@@ -1,7 +1,8 @@
-//! The records of `__share_group_state`, in Kafka's schemas `ShareSnapshot` and `ShareUpdate`, version 0.
-//! The JSON resources of Kafka's `kafka-share-coordinator` jar define them.
+//! The records of `__share_group_state`, in Kafka's schemas `ShareSnapshot` and `ShareUpdate`,
+//! version 0. The JSON resources of Kafka's `kafka-share-coordinator` jar define them.
 //!
-//! A state batch with a hold has a tagged field of our own, which Kafka skips: the token and the end, 64 bits each.
+//! A state batch with a hold has a tagged field of our own, which Kafka skips: the token and the
+//! end, 64 bits each.
 
 use records::delivery::{QueueId, QueueState, StateRange};
 use records::{LeaderEpoch, Timestamp};
@@ -42,7 +43,8 @@ pub(super) fn encode_key(kind: StateRecordType, group: &str, id: QueueId) -> Vec
     out
 }
 
-/// Decodes the key of a record in `__share_group_state`: its type, the group id, and the topic id with the partition.
+/// Decodes the key of a record in `__share_group_state`: its type, the group id, and the topic id
+/// with the partition.
 pub(super) fn decode_key(
     bytes: &[u8],
 ) -> Result<(StateRecordType, &str, QueueId), MalformedRecord> {
@@ -63,7 +65,8 @@ pub(super) fn decode_key(
 }
 
 impl StateRecordValue {
-    /// Encodes the state as Kafka's `ShareSnapshot` or `ShareUpdate` record. A range's hold (its lease or retry delay) is a tagged field.
+    /// Encodes the state as Kafka's `ShareSnapshot` or `ShareUpdate` record. A range's hold (its
+    /// lease or retry delay) is a tagged field.
     pub(super) fn to_record(&self, kind: StateRecordType, group: &str) -> CoordinatorRecord {
         let state = &self.state;
         let mut out = Vec::with_capacity(SNAPSHOT_BYTES + RANGE_BYTES * state.ranges.len());
@@ -109,7 +112,8 @@ impl StateRecordValue {
         }
     }
 
-    /// Decodes the value of Kafka's `ShareSnapshot` or `ShareUpdate` record, including this broker's tagged field for a range's hold (its lease or retry delay).
+    /// Decodes the value of Kafka's `ShareSnapshot` or `ShareUpdate` record, including this
+    /// broker's tagged field for a range's hold (its lease or retry delay).
     pub(super) fn decode(
         kind: StateRecordType,
         id: QueueId,
@@ -140,7 +144,8 @@ impl StateRecordValue {
             .compact_len()?
             .ok_or(MalformedRecord::InvalidLength)?
         {
-            // The first and last offset, the delivery state, the delivery count, and the hold's token and deadline.
+            // The first and last offset, the delivery state, the delivery count, and the hold's
+            // token and deadline.
             let mut fields = (
                 reader.i64()?,
                 reader.i64()?,

@@ -1,7 +1,7 @@
 //! One partition of `__share_group_state`: the queues of all groups that hash to it.
 //!
-//! The topic is not compacted. From time to time the shard writes a checkpoint, which is a snapshot of every
-//! queue, and the driver deletes the records before it.
+//! The topic is not compacted. From time to time the shard writes a checkpoint, which is a snapshot
+//! of every queue, and the driver deletes the records before it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,10 +40,11 @@ pub struct StateRequest {
 pub struct StateEffects {
     /// Records to append, in order.
     pub records: Vec<CoordinatorRecord>,
-    /// The answer for each queue. It is released once these records and all earlier ones are committed.
+    /// The answer for each queue. It is released once these records and all earlier ones are
+    /// committed.
     pub outcomes: Vec<StateOutcome>,
-    /// If set, this many records at the end of `records` are a checkpoint. Once they are committed, the log before them is not
-    /// needed.
+    /// If set, this many records at the end of `records` are a checkpoint. Once they are committed,
+    /// the log before them is not needed.
     pub checkpoint: Option<usize>,
     /// A queue was not created, because the shard is full or its group has reached its own limit.
     pub has_met_limit: bool,
@@ -63,8 +64,8 @@ pub struct ShareStateShard {
     /// The bytes written since the last checkpoint.
     bytes_since_checkpoint: usize,
     checkpoint_bytes_min: usize,
-    /// The last checkpoint shares a log segment with many records that it has replaced. Only another checkpoint frees that
-    /// segment.
+    /// The last checkpoint shares a log segment with many records that it has replaced. Only
+    /// another checkpoint frees that segment.
     checkpoint_keeps_segment: bool,
     /// Grows with every queue that is created and every record that is replayed.
     sequence: i64,
@@ -91,7 +92,8 @@ impl ShareStateShard {
         }
     }
 
-    /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
+    /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's
+    /// capacity.
     #[must_use]
     pub fn with_acl_limits(self, accounts: Arc<dyn Accounts>) -> ShareStateShard {
         ShareStateShard {
@@ -100,7 +102,8 @@ impl ShareStateShard {
         }
     }
 
-    /// Applies the next record of `__share_group_state` while the shard loads. A malformed record is ignored, so the messages that it acknowledged are delivered again.
+    /// Applies the next record of `__share_group_state` while the shard loads. A malformed record
+    /// is ignored, so the messages that it acknowledged are delivered again.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.sequence += 1;
         self.bytes_since_checkpoint += key.len() + value.map_or(0, <[u8]>::len);
@@ -126,7 +129,8 @@ impl ShareStateShard {
         };
         let mut stored = match kind {
             StateRecordType::Snapshot => {
-                // A snapshot with `RANGES_MAX` ranges is continued by update records. A crash may have lost those, so keep the ranges from the earlier records.
+                // A snapshot with `RANGES_MAX` ranges is continued by update records. A crash may
+                // have lost those, so keep the ranges from the earlier records.
                 let is_first_part = state.ranges.len() == RANGES_MAX;
                 let retained = previous
                     .filter(|queue| is_first_part && queue.state_epoch == state.state_epoch);
@@ -143,7 +147,9 @@ impl ShareStateShard {
         self.insert(key, stored);
     }
 
-    /// Applies one operation to the stored delivery state of each requested partition of a share group. Returns an outcome for each, and the records to append, which end with a checkpoint if one is due.
+    /// Applies one operation to the stored delivery state of each requested partition of a share
+    /// group. Returns an outcome for each, and the records to append, which end with a checkpoint
+    /// if one is due.
     pub fn handle(&mut self, wall_time: Timestamp, request: StateRequest) -> StateEffects {
         let mut effects = StateEffects::default();
         for (requested, partition_count) in request.queues {
@@ -186,7 +192,9 @@ impl ShareStateShard {
         effects
     }
 
-    /// Deletes the share state of topics that no longer exist. May also write a checkpoint: a snapshot of all state, after which the log before it can be deleted. The threshold is lower than for requests, so that a quiet log can shrink.
+    /// Deletes the share state of topics that no longer exist. May also write a checkpoint: a
+    /// snapshot of all state, after which the log before it can be deleted. The threshold is lower
+    /// than for requests, so that a quiet log can shrink.
     pub fn sweep(
         &mut self,
         wall_time: Timestamp,
@@ -204,7 +212,8 @@ impl ShareStateShard {
             .for_each(|key| self.delete(key, &mut effects.records));
 
         self.bytes_since_checkpoint += records_size(&effects.records);
-        // The last checkpoint may share a segment with many records that it has replaced. Only another checkpoint frees that segment.
+        // The last checkpoint may share a segment with many records that it has replaced. Only
+        // another checkpoint frees that segment.
         if self.is_checkpoint_due(SWEPT_BYTES_MIN) || self.checkpoint_keeps_segment {
             self.write_checkpoint(wall_time, &mut effects);
         }
@@ -216,7 +225,8 @@ impl ShareStateShard {
         self.bytes_since_checkpoint > bytes_min.max(4 * self.checkpoint_bytes)
     }
 
-    /// Each queue (a group's delivery state for one partition) with its name, the leader epoch of its progress, and the offsets that it has not finished.
+    /// Each queue (a group's delivery state for one partition) with its name, the leader epoch of
+    /// its progress, and the offsets that it has not finished.
     pub fn unfinished_offsets(
         &self,
     ) -> impl Iterator<
@@ -237,7 +247,8 @@ impl ShareStateShard {
         })
     }
 
-    /// The first offset that each share group has not finished in each partition. Leaves out per-key queues and anchored queues, whose names are no group ids.
+    /// The first offset that each share group has not finished in each partition. Leaves out
+    /// per-key queues and anchored queues, whose names are no group ids.
     pub fn start_offsets(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
         let of_groups = self.queues.iter().filter(|((name, _), _)| {
             keyed::is_valid_group_id(name) && anchored::start_offset_of(name).is_none()
@@ -247,7 +258,8 @@ impl ShareStateShard {
         })
     }
 
-    /// Writes a checkpoint: appends a snapshot of every share partition (queue) to `effects`, so that the log before them can be deleted.
+    /// Writes a checkpoint: appends a snapshot of every share partition (queue) to `effects`, so
+    /// that the log before them can be deleted.
     fn write_checkpoint(&mut self, wall_time: Timestamp, effects: &mut StateEffects) {
         let records_before = effects.records.len();
         effects.records.extend(
@@ -257,12 +269,16 @@ impl ShareStateShard {
         );
         effects.checkpoint = Some(effects.records.len() - records_before);
 
-        // If much was written since the last checkpoint, this one shares its segment with many obsolete records. Then the next sweep writes another.
+        // If much was written since the last checkpoint, this one shares its segment with many
+        // obsolete records. Then the next sweep writes another.
         self.checkpoint_keeps_segment = self.is_checkpoint_due(SWEPT_BYTES_MIN);
         self.bytes_since_checkpoint = 0;
     }
 
-    /// Lists the queues of a topic as (name, partition, backlog). `log_range` gives the offsets that the log of a partition has, and the backlog counts those that are not done. A keyed queue, which reads only the records with one key, counts only the offsets that it has reached.
+    /// Lists the queues of a topic as (name, partition, backlog). `log_range` gives the offsets
+    /// that the log of a partition has, and the backlog counts those that are not done. A keyed
+    /// queue, which reads only the records with one key, counts only the offsets that it has
+    /// reached.
     pub fn backlogs(
         &self,
         topic: [u8; 16],
@@ -285,7 +301,9 @@ impl ShareStateShard {
         })
     }
 
-    /// Discards the stored delivery state of a queue (a group's share partition), and sets its start offset to the `requested` one, under a new state epoch. Creates the queue if necessary. The requested leader epoch says which leader's log the new start refers to.
+    /// Discards the stored delivery state of a queue (a group's share partition), and sets its
+    /// start offset to the `requested` one, under a new state epoch. Creates the queue if
+    /// necessary. The requested leader epoch says which leader's log the new start refers to.
     fn reset(
         &mut self,
         key: QueueKey,
@@ -294,7 +312,8 @@ impl ShareStateShard {
         wall_time: Timestamp,
         records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
-        // A group can have one queue for each record key. Its queue with the empty key tracks the start of the log. The per-key queues that end before that start are obsolete.
+        // A group can have one queue for each record key. Its queue with the empty key tracks the
+        // start of the log. The per-key queues that end before that start are obsolete.
         if keyed::key_of(&key.0) == Some("")
             && let Some(log_start @ Offset(1..)) = requested.start
         {
@@ -323,7 +342,9 @@ impl ShareStateShard {
         Ok(state)
     }
 
-    /// Returns the whole delivery state of a queue (a group's share partition) to the partition's leader. Fences earlier leaders by storing the new leader epoch. Creates the queue if necessary.
+    /// Returns the whole delivery state of a queue (a group's share partition) to the partition's
+    /// leader. Fences earlier leaders by storing the new leader epoch. Creates the queue if
+    /// necessary.
     fn open(
         &mut self,
         key: &QueueKey,
@@ -342,7 +363,9 @@ impl ShareStateShard {
         Ok(stored.to_state(requested.id, stored.progress.ranges()))
     }
 
-    /// Merges the `requested` progress into a queue's stored delivery state, unless its leader epoch or state epoch is fenced. As in Kafka, a negative epoch is not checked. Writes a record only if there is something new.
+    /// Merges the `requested` progress into a queue's stored delivery state, unless its leader
+    /// epoch or state epoch is fenced. As in Kafka, a negative epoch is not checked. Writes a
+    /// record only if there is something new.
     fn write(
         &mut self,
         key: &QueueKey,
@@ -388,7 +411,10 @@ impl ShareStateShard {
         Ok(stored.to_state(id, Vec::new()))
     }
 
-    /// Creates the delivery state of a group for a partition if it is missing, together with the other partitions of a topic that is new to the group. A partition that the topic gets later starts at its beginning, so the group misses none of its records. So does a keyed queue, which reads only the records with one key.
+    /// Creates the delivery state of a group for a partition if it is missing, together with the
+    /// other partitions of a topic that is new to the group. A partition that the topic gets later
+    /// starts at its beginning, so the group misses none of its records. So does a keyed queue,
+    /// which reads only the records with one key.
     fn create_if_missing(
         &mut self,
         key: &QueueKey,
@@ -409,7 +435,9 @@ impl ShareStateShard {
                 _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
             };
 
-        // Derive the state epoch from the time. It has to differ from that of a deleted queue of this name, which a leader may still run. The arithmetic only scatters the value over the lower half of the positive `i32`s.
+        // Derive the state epoch from the time. It has to differ from that of a deleted queue of
+        // this name, which a leader may still run. The arithmetic only scatters the value over the
+        // lower half of the positive `i32`s.
         self.sequence += 1;
         let fresh_epoch = wall_time
             .0
@@ -426,7 +454,8 @@ impl ShareStateShard {
         };
         blank.progress.merge(start, &[]);
 
-        // A group deletes old keyed queues through its queue with the empty key. So that one gets the higher limit.
+        // A group deletes old keyed queues through its queue with the empty key. So that one gets
+        // the higher limit.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key {
             KEYED_BYTES_MAX
@@ -450,7 +479,9 @@ impl ShareStateShard {
         Ok(())
     }
 
-    /// Whether the queue `name` (a group's share partition) may add `added_bytes` to the shard, whose state now takes `checkpoint_bytes`. Near `bytes_max`, the groups that one ACL allows get only a part of the capacity.
+    /// Whether the queue `name` (a group's share partition) may add `added_bytes` to the shard,
+    /// whose state now takes `checkpoint_bytes`. Near `bytes_max`, the groups that one ACL allows
+    /// get only a part of the capacity.
     fn has_capacity(&self, name: &str, added_bytes: usize, bytes_max: usize) -> bool {
         // If even a user that owned the whole shard would be admitted, the ACLs do not matter.
         if share::fits_user_limit((self.checkpoint_bytes, bytes_max), added_bytes, || {
@@ -470,7 +501,8 @@ impl ShareStateShard {
             return self.checkpoint_bytes + added_bytes <= bytes_max;
         };
 
-        // Count all groups under the ACL's prefix. Without a prefix, count this group alone, because it can have a queue for each of very many record keys.
+        // Count all groups under the ACL's prefix. Without a prefix, count this group alone,
+        // because it can have a queue for each of very many record keys.
         let scope = acls.longest_allowed_prefix(resource);
         let prefix = scope.unwrap_or(group);
         let first_key = (
@@ -491,7 +523,9 @@ impl ShareStateShard {
         })
     }
 
-    /// Deletes a group's keyed queues on one partition if their delivery state ends below `end_offset`. A keyed queue delivers only the records with one key. `marker` is the group's queue with the empty key, whose name is the prefix of their names.
+    /// Deletes a group's keyed queues on one partition if their delivery state ends below
+    /// `end_offset`. A keyed queue delivers only the records with one key. `marker` is the group's
+    /// queue with the empty key, whose name is the prefix of their names.
     fn delete_keyed_queues(
         &mut self,
         marker: &QueueKey,
@@ -538,8 +572,9 @@ impl StoredQueue {
         self.progress.merge(change.start, &change.ranges);
     }
 
-    /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an entry, and so is each hold: the lease
-    /// or the retry delay of a range. Also refuses ranges that are out of order, because each of them could touch every stored range.
+    /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an
+    /// entry, and so is each hold: the lease or the retry delay of a range. Also refuses ranges
+    /// that are out of order, because each of them could touch every stored range.
     fn has_capacity_for(&self, change: &QueueState, entries_max: usize) -> bool {
         let ranges = &change.ranges;
         let has_hold = |progress: &RecordDeliveryState| {
@@ -552,8 +587,8 @@ impl StoredQueue {
             return false;
         }
 
-        // Every range of the result begins at one of the two ends of these ranges, and may have a hold. If even that many entries fit, no
-        // trial merge is needed.
+        // Every range of the result begins at one of the two ends of these ranges, and may have a
+        // hold. If even that many entries fit, no trial merge is needed.
         let entries_per_range_max = 4;
         if entries_per_range_max * (self.progress.len() + ranges.len()) <= entries_max {
             return true;
@@ -595,7 +630,9 @@ impl StoredQueue {
         )
     }
 
-    /// Encodes the delivery state `ranges` as records for `__share_group_state`. The first record has `first_type`. Updates follow for the ranges that do not fit into it. Without ranges, there is still one record.
+    /// Encodes the delivery state `ranges` as records for `__share_group_state`. The first record
+    /// has `first_type`. Updates follow for the ranges that do not fit into it. Without ranges,
+    /// there is still one record.
     fn to_records(
         &self,
         key: &QueueKey,

@@ -25,8 +25,8 @@ pub struct QueueConfig {
     pub backoff_max: Duration,
     /// Records that are rejected or out of deliveries go to a dead-letter topic.
     pub has_dead_letter_topic: bool,
-    /// The wall-clock time at which the queue's monotonic clock was zero. Deadlines are stored in wall-clock time, which other
-    /// leaders know too.
+    /// The wall-clock time at which the queue's monotonic clock was zero. Deadlines are stored in
+    /// wall-clock time, which other leaders know too.
     pub clock_origin: Timestamp,
 }
 
@@ -69,7 +69,9 @@ pub enum LastAttempt {
 }
 
 impl LastAttempt {
-    /// The delivery count to store for a record that is delivered for the `count`th time. If a last attempt must not dead-letter the record, the count stays below the limit. It is stored, so a later leader need not know the consumer.
+    /// The delivery count to store for a record that is delivered for the `count`th time. If a last
+    /// attempt must not dead-letter the record, the count stays below the limit. It is stored, so a
+    /// later leader need not know the consumer.
     pub(super) fn stored_delivery_count(self, count: i16, config: &QueueConfig) -> i16 {
         match self {
             LastAttempt::Counts => count,
@@ -292,8 +294,8 @@ impl Lease {
 pub enum LeaseExtension {
     /// Its consumer is alive. The token stays.
     Renew,
-    /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that is under way
-    /// cannot undo this.
+    /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that
+    /// is under way cannot undo this.
     Replace,
     /// Like [`LeaseExtension::Replace`], but the delivery does not count under this leader.
     Suspend,

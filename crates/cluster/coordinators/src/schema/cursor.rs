@@ -1,5 +1,5 @@
-//! Encodes and decodes the primitive types of Kafka's schemas. Decoding never reads past the end, and
-//! does not trust a count.
+//! Encodes and decodes the primitive types of Kafka's schemas. Decoding never reads past the end,
+//! and does not trust a count.
 
 use std::str;
 
@@ -129,7 +129,8 @@ impl<'a> Reader<'a> {
         self.take(len)
     }
 
-    /// Reads the tagged fields at the end of a flexible structure, and calls `visit` with the tag and the bytes of each.
+    /// Reads the tagged fields at the end of a flexible structure, and calls `visit` with the tag
+    /// and the bytes of each.
     pub(crate) fn tagged_fields(
         &mut self,
         mut visit: impl FnMut(u32, &'a [u8]) -> Result<(), MalformedRecord>,
@@ -153,7 +154,8 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u32) {
     out.push(u8::try_from(value).unwrap_or(0));
 }
 
-/// Appends a string with a length of two bytes. Requests use the same length, so strings fit. A longer one is truncated at a character boundary.
+/// Appends a string with a length of two bytes. Requests use the same length, so strings fit. A
+/// longer one is truncated at a character boundary.
 pub(crate) fn put_string(out: &mut Vec<u8>, text: &str) {
     let text = truncate_string(text);
     out.extend_from_slice(&i16::try_from(text.len()).unwrap_or(i16::MAX).to_be_bytes());

@@ -110,7 +110,8 @@ impl GroupMetadata {
             reader.len()?
         };
 
-        // The count is not used for an allocation. If it is wrong, decoding reaches the end of the bytes.
+        // The count is not used for an allocation. If it is wrong, decoding reaches the end of the
+        // bytes.
         let members = (0..count)
             .map(|_| decode_member(&mut reader, version))
             .collect::<Result<Vec<_>, _>>()?;
@@ -128,7 +129,8 @@ impl GroupMetadata {
     }
 }
 
-/// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it gets its session timeout.
+/// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it
+/// gets its session timeout.
 fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, MalformedRecord> {
     let flexible = version >= 4;
     let member_id = read_string(reader, flexible)?.into();

@@ -7,8 +7,9 @@
 //! | 3 | x | x | x | x | | |
 //! | 4 (flexible) | x | x | x | x | | tag 0 |
 //!
-//! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::commit_leader_epoch`], in 32 bits.
-//! Version 1 may have it after its last field, where release 4a70d7a stops reading.
+//! Version 4 may have a tagged field of our own, which Kafka skips:
+//! [`CommittedOffset::commit_leader_epoch`], in 32 bits. Version 1 may have it after its last
+//! field, where release 4a70d7a stops reading.
 
 use super::cursor::{MalformedRecord, Reader, put_compact_string, put_string, put_varint};
 use crate::reply::CommittedOffset;
@@ -38,7 +39,10 @@ pub fn offset_key(group: &str, topic: &str, partition: i32) -> Vec<u8> {
     out
 }
 
-/// Encodes a committed offset as Kafka's `OffsetCommitValue`: version 4, or version 1 if it has its own expiry time. Version 1 has no fields for the leader epoch and the topic id. Both may get a field of this broker's own, which Kafka skips: the partition's leader epoch at the time of the commit.
+/// Encodes a committed offset as Kafka's `OffsetCommitValue`: version 4, or version 1 if it has its
+/// own expiry time. Version 1 has no fields for the leader epoch and the topic id. Both may get a
+/// field of this broker's own, which Kafka skips: the partition's leader epoch at the time of the
+/// commit.
 #[must_use]
 pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     let mut out = Vec::with_capacity(48 + offset.metadata.len());
@@ -81,7 +85,8 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out
 }
 
-/// Decodes Kafka's `OffsetCommitValue` of any version, including this broker's own field with the partition's leader epoch at the time of the commit.
+/// Decodes Kafka's `OffsetCommitValue` of any version, including this broker's own field with the
+/// partition's leader epoch at the time of the commit.
 ///
 /// # Errors
 /// The version is unknown, or the value is malformed.

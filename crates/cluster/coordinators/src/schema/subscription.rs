@@ -1,5 +1,5 @@
-//! The subscription and the assignment of a classic member of protocol type `consumer`. Each version
-//! begins with the fields of the one before.
+//! The subscription and the assignment of a classic member of protocol type `consumer`. Each
+//! version begins with the fields of the one before.
 
 use super::cursor::{MalformedRecord, Reader, put_bytes, put_len, put_string};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ pub(crate) struct ConsumerSubscription {
     pub(crate) rack_id: Option<Arc<str>>,
 }
 
-/// Decodes the subscription that a classic consumer sends with JoinGroup: its topics, the partitions that it owns, and its rack.
+/// Decodes the subscription that a classic consumer sends with JoinGroup: its topics, the
+/// partitions that it owns, and its rack.
 pub(crate) fn decode_subscription(
     metadata: &[u8],
 ) -> Result<ConsumerSubscription, MalformedRecord> {
@@ -109,7 +110,8 @@ fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedReco
     reader.take(len)
 }
 
-/// Reads a list of topics, each with its partition indexes, from a classic consumer's subscription or assignment.
+/// Reads a list of topics, each with its partition indexes, from a classic consumer's subscription
+/// or assignment.
 fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, MalformedRecord> {
     let topics = (0..reader.len()?).map(|_| {
         let name = reader.string()?.into();

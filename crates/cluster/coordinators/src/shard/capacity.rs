@@ -1,4 +1,5 @@
-//! The limits on groups and offsets. A group has no owner, so all groups that one ACL allows share one limit.
+//! The limits on groups and offsets. A group has no owner, so all groups that one ACL allows share
+//! one limit.
 
 use access::share::{fits_user_limit, values_with_prefix};
 
@@ -13,7 +14,8 @@ impl GroupShard {
             })
     }
 
-    /// Whether the group may add `added_count` committed offsets to the shard. Near the shard's limit, the groups whose ids one prefix ACL allows (a scope) get only a part of it together.
+    /// Whether the group may add `added_count` committed offsets to the shard. Near the shard's
+    /// limit, the groups whose ids one prefix ACL allows (a scope) get only a part of it together.
     pub(super) fn has_capacity_for_offsets(&self, group_id: &str, added_count: usize) -> bool {
         let used = self.offset_count + self.pending_offsets.len();
         match (added_count > 0)

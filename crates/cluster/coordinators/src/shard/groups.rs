@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
-    /// Handles JoinGroup: passes it to the classic or managed (server-assigned) group, or creates a classic group for a first member.
+    /// Handles JoinGroup: passes it to the classic or managed (server-assigned) group, or creates a
+    /// classic group for a first member.
     pub(super) fn join(
         &mut self,
         now: Duration,
@@ -92,7 +93,8 @@ impl GroupShard {
         self.add_group(now, group);
     }
 
-    /// Handles SyncGroup. The reply goes to `token` through `effects`, and in a classic group may wait for the leader's assignment.
+    /// Handles SyncGroup. The reply goes to `token` through `effects`, and in a classic group may
+    /// wait for the leader's assignment.
     pub(super) fn sync(
         &mut self,
         now: Duration,
@@ -129,7 +131,8 @@ impl GroupShard {
         }
     }
 
-    /// Handles a classic Heartbeat, whose member may be in a classic group or in one with server-side assignment.
+    /// Handles a classic Heartbeat, whose member may be in a classic group or in one with
+    /// server-side assignment.
     pub(super) fn heartbeat(
         &mut self,
         now: Duration,
@@ -164,8 +167,8 @@ impl GroupShard {
         }
     }
 
-    /// Handles LeaveGroup, and returns the outcome for each member. A consumer group may become a classic one if only classic members
-    /// remain.
+    /// Handles LeaveGroup, and returns the outcome for each member. A consumer group may become a
+    /// classic one if only classic members remain.
     pub(super) fn leave(
         &mut self,
         now: Duration,
@@ -193,7 +196,8 @@ impl GroupShard {
         Ok(left)
     }
 
-    /// Describes a group for DescribeGroups. A share group, a streams group or an unknown one is reported as not found, unless it has RocketMQ consumers as members.
+    /// Describes a group for DescribeGroups. A share group, a streams group or an unknown one is
+    /// reported as not found, unless it has RocketMQ consumers as members.
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
         if let Some(member_list) = self
             .groups
@@ -221,7 +225,8 @@ impl GroupShard {
         }
     }
 
-    /// Lists the groups with one of the filter's states and types. An empty list in the filter matches all.
+    /// Lists the groups with one of the filter's states and types. An empty list in the filter
+    /// matches all.
     pub(super) fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
         let matches_filter = |allowed: &[String], value: &str| {
             allowed.is_empty()
@@ -272,10 +277,12 @@ impl GroupShard {
         Ok(())
     }
 
-    /// Removes a group that has neither members nor offsets, and adds the tombstones for all its records.
+    /// Removes a group that has neither members nor offsets, and adds the tombstones for all its
+    /// records.
     pub(super) fn delete_empty_group(&mut self, group_id: &str, effects: &mut Effects) {
         if let Some(mut group) = self.groups.remove(group_id) {
-            // Write the tombstones of unfinished conversions between group types first. A replay ignores the leftovers of such a conversion only while the classic record exists.
+            // Write the tombstones of unfinished conversions between group types first. A replay
+            // ignores the leftovers of such a conversion only while the classic record exists.
             effects.records.append(&mut self.pending_tombstones);
             if let Some(mut member_list) = group.rocketmq_members.take() {
                 // At the largest time, every RocketMQ member and lock has expired.

@@ -26,7 +26,8 @@ struct GroupLookup<'a> {
 }
 
 impl GroupShard {
-    /// Validates the heartbeat of a member of a consumer, share or streams group, and passes it to that group. A heartbeat that joins may create the group, or convert a classic one.
+    /// Validates the heartbeat of a member of a consumer, share or streams group, and passes it to
+    /// that group. A heartbeat that joins may create the group, or convert a classic one.
     pub(super) fn managed_heartbeat(
         &mut self,
         time: (Duration, Timestamp),
@@ -52,8 +53,8 @@ impl GroupShard {
                 .get(lookup.id)
                 .is_none_or(|group| group.managed.is_none())
         {
-            // The group expired or was converted while the member was away. This error makes it join
-            // again, whereas clients give up after `GroupIdNotFound`.
+            // The group expired or was converted while the member was away. This error makes it
+            // join again, whereas clients give up after `GroupIdNotFound`.
             return Err(GroupError::UnknownMemberId.into());
         }
 
@@ -62,7 +63,8 @@ impl GroupShard {
         })
     }
 
-    /// Applies `change` to the topics of the share group `id`. Only adding topics creates a missing group.
+    /// Applies `change` to the topics of the share group `id`. Only adding topics creates a missing
+    /// group.
     pub(super) fn share_topics(
         &mut self,
         time: (Duration, Timestamp),
@@ -85,7 +87,8 @@ impl GroupShard {
         .map_err(|rejection| rejection.error)
     }
 
-    /// Describes a consumer, share or streams group. Fails if the group is missing or of another type. A share group also lists the RocketMQ clients that consume its queues.
+    /// Describes a consumer, share or streams group. Fails if the group is missing or of another
+    /// type. A share group also lists the RocketMQ clients that consume its queues.
     pub(super) fn describe_managed(
         &self,
         id: &str,
@@ -112,7 +115,9 @@ impl GroupShard {
         Ok(description)
     }
 
-    /// Runs `change` on a managed group (a consumer, share or streams group). If the lookup allows it, this first creates the group or converts a classic one. A new group is kept only if `change` wrote records.
+    /// Runs `change` on a managed group (a consumer, share or streams group). If the lookup allows
+    /// it, this first creates the group or converts a classic one. A new group is kept only if
+    /// `change` wrote records.
     fn update_managed_group<T>(
         &mut self,
         (now, wall_time): (Duration, Timestamp),
@@ -125,7 +130,8 @@ impl GroupShard {
         effects: &mut Effects,
         change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, DetailedGroupError>,
     ) -> Result<T, DetailedGroupError> {
-        // The tombstones of unfinished group conversions must not follow the records of a new group with the same id.
+        // The tombstones of unfinished group conversions must not follow the records of a new group
+        // with the same id.
         effects.records.append(&mut self.pending_tombstones);
         let has_capacity = self.has_capacity_for_group(id);
         let config = &self.config;

@@ -26,7 +26,8 @@ use crate::timers::TimerKey;
 const PROTOCOL: &str = "rocketmq";
 
 impl GroupShard {
-    /// The error for a Kafka client's join or commit while RocketMQ consumers are members of the group. `None` if the request may proceed.
+    /// The error for a Kafka client's join or commit while RocketMQ consumers are members of the
+    /// group. `None` if the request may proceed.
     pub(super) fn rocketmq_conflict_error(&self, request: &GroupRequest) -> Option<GroupError> {
         let error = match request {
             GroupRequest::Join(_) | GroupRequest::ManagedHeartbeat(_) => {
@@ -41,7 +42,8 @@ impl GroupShard {
             .map(|_| error)
     }
 
-    /// Handles a request about the RocketMQ consumers of a group. A member that registers resets what Kafka consumers have left of the group, except for the offsets.
+    /// Handles a request about the RocketMQ consumers of a group. A member that registers resets
+    /// what Kafka consumers have left of the group, except for the offsets.
     pub(super) fn handle_member_list_request(
         &mut self,
         now: Duration,
@@ -70,7 +72,8 @@ impl GroupShard {
         if matches!(&request, MemberListRequest::Register(registration) if !registration.is_observer)
             && group.protocol_type.is_some()
         {
-            // Reset the classic state. Otherwise the offsets would expire counting from when the last Kafka consumer left.
+            // Reset the classic state. Otherwise the offsets would expire counting from when the
+            // last Kafka consumer left.
             effects.records.append(&mut self.pending_tombstones);
             effects.records.push(group.to_tombstone());
             group.reset_classic_state(&mut self.timers, wall_time);
@@ -87,7 +90,9 @@ impl GroupShard {
         outcome
     }
 
-    /// Checks that a RocketMQ client may add a member or a lock, and creates the group if it needs one. Fails if the group is a share group or has Kafka members. An observer (a consumer of share-group queues) may register in any group that exists.
+    /// Checks that a RocketMQ client may add a member or a lock, and creates the group if it needs
+    /// one. Fails if the group is a share group or has Kafka members. An observer (a consumer of
+    /// share-group queues) may register in any group that exists.
     fn prepare_group_for(
         &mut self,
         id: &str,
@@ -120,7 +125,8 @@ impl GroupShard {
         }
     }
 
-    /// Handles the timer of a group's list of RocketMQ consumers: removes the members and locks that have expired, and then drops the list or sets its next timer.
+    /// Handles the timer of a group's list of RocketMQ consumers: removes the members and locks
+    /// that have expired, and then drops the list or sets its next timer.
     pub(super) fn sweep_member_list(
         &mut self,
         id: &str,
@@ -139,7 +145,8 @@ impl GroupShard {
         }
     }
 
-    /// Drops the group's list of RocketMQ consumers if it is empty. Otherwise makes sure that its expiry timer is running.
+    /// Drops the group's list of RocketMQ consumers if it is empty. Otherwise makes sure that its
+    /// expiry timer is running.
     fn drop_or_arm_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else {
             return;
@@ -162,7 +169,8 @@ impl GroupShard {
     }
 }
 
-/// Applies a request to a group's list of RocketMQ consumers, and builds the response. The caller handles commits.
+/// Applies a request to a group's list of RocketMQ consumers, and builds the response. The caller
+/// handles commits.
 fn apply_member_list_request(
     member_list: &mut RocketMqMembers,
     group: &str,
@@ -210,7 +218,8 @@ fn apply_member_list_request(
     Ok(response)
 }
 
-/// Builds a request that commits offsets for `group` from outside, without a member id or a generation.
+/// Builds a request that commits offsets for `group` from outside, without a member id or a
+/// generation.
 fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     let topic = |Commit {
                      queue: (topic, partition),
@@ -267,7 +276,8 @@ pub(super) fn describe(group_id: String, member_list: &RocketMqMembers) -> Group
 }
 
 impl GroupShard {
-    /// Describes the RocketMQ clients that consume a share group's queues as members of that group. They have the epoch 0, and do not affect the group's state.
+    /// Describes the RocketMQ clients that consume a share group's queues as members of that group.
+    /// They have the epoch 0, and do not affect the group's state.
     pub(super) fn describe_observers<'a>(
         &'a self,
         member_list: &'a RocketMqMembers,

@@ -4,7 +4,8 @@
 //! - in a group that lost its last member, counted from then;
 //! - in a stable group, offsets of topics that it no longer reads, counted from the commit;
 //! - in a group that never had members, counted from the commit;
-//! - in an empty managed group, counted from the commit or from when it became empty, whichever is later.
+//! - in an empty managed group, counted from the commit or from when it became empty, whichever is
+//!   later.
 //!
 //! Commits of versions 2 to 4 may set their own retention time.
 
@@ -29,7 +30,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
-    /// Commits offsets, and returns an outcome for each partition. Rejects the whole request if the sender may not commit or if a limit is exceeded. Creates the group for a consumer that does not join.
+    /// Commits offsets, and returns an outcome for each partition. Rejects the whole request if the
+    /// sender may not commit or if a limit is exceeded. Creates the group for a consumer that does
+    /// not join.
     pub(super) fn commit(
         &mut self,
         now: Duration,
@@ -62,7 +65,9 @@ impl GroupShard {
 
                 let mut offset =
                     to_committed_offset(requested, topic.topic_id, wall_time, expire_timestamp);
-                // Store the partition's leader epoch, to tell later whether an unclean election came after the commit. A repeated commit keeps the first epoch, because its consumer has read nothing since and may have missed such an election.
+                // Store the partition's leader epoch, to tell later whether an unclean election
+                // came after the commit. A repeated commit keeps the first epoch, because its
+                // consumer has read nothing since and may have missed such an election.
                 let previous =
                     existing.and_then(|group| group.offsets.get(&topic.topic, partition));
                 offset.commit_leader_epoch = previous
@@ -120,7 +125,8 @@ impl GroupShard {
         results
     }
 
-    /// Stores an offset of an existing group: at once, or when the producer's transaction is committed.
+    /// Stores an offset of an existing group: at once, or when the producer's transaction is
+    /// committed.
     pub(super) fn set_offset(
         &mut self,
         group_id: &str,
@@ -145,7 +151,9 @@ impl GroupShard {
         }
     }
 
-    /// Replaces the committed offset `outdated` with `corrected`, because its partition has lost records in an unclean election. Does nothing if the group has committed another offset since, or an open transaction has one for the partition.
+    /// Replaces the committed offset `outdated` with `corrected`, because its partition has lost
+    /// records in an unclean election. Does nothing if the group has committed another offset
+    /// since, or an open transaction has one for the partition.
     pub fn correct_offset(
         &mut self,
         group_id: &str,
@@ -168,7 +176,8 @@ impl GroupShard {
         effects
     }
 
-    /// Applies a transaction marker in this shard's partition: the producer's pending offsets take effect or are dropped.
+    /// Applies a transaction marker in this shard's partition: the producer's pending offsets take
+    /// effect or are dropped.
     pub fn end_transaction(&mut self, producer: ProducerId, is_committed: bool) {
         for ((group_id, topic, partition), offset) in
             self.pending_offsets.end_transaction(producer, is_committed)
@@ -179,8 +188,8 @@ impl GroupShard {
         }
     }
 
-    /// Checks that the sender may commit for the group. For a group that does not exist, only a commit without a generation is
-    /// accepted.
+    /// Checks that the sender may commit for the group. For a group that does not exist, only a
+    /// commit without a generation is accepted.
     fn validate_commit(
         &mut self,
         now: Duration,
@@ -209,7 +218,8 @@ impl GroupShard {
         }
     }
 
-    /// Returns a group's committed offsets. With `require_stable`, flags those that an open transaction may change.
+    /// Returns a group's committed offsets. With `require_stable`, flags those that an open
+    /// transaction may change.
     pub(super) fn fetch(&self, request: FetchOffsets) -> Result<Vec<FetchedTopic>, GroupError> {
         if let Some((member_id, epoch)) = &request.member
             && let Some(Group {
@@ -237,7 +247,8 @@ impl GroupShard {
         Ok(topics)
     }
 
-    /// Returns the requested offsets, ignoring open transactions. A group that does not exist has none.
+    /// Returns the requested offsets, ignoring open transactions. A group that does not exist has
+    /// none.
     fn fetch_committed(&self, request: FetchOffsets) -> Vec<FetchedTopic> {
         let group = self.groups.get(request.group_id.as_str());
         match (group, request.topics) {
@@ -263,7 +274,8 @@ impl GroupShard {
         }
     }
 
-    /// Handles OffsetDelete, with a result for each partition. Offsets of a topic that the group subscribes to are not deleted.
+    /// Handles OffsetDelete, with a result for each partition. Offsets of a topic that the group
+    /// subscribes to are not deleted.
     pub(super) fn delete_offsets(
         &mut self,
         request: DeleteOffsets,
@@ -321,8 +333,8 @@ impl GroupShard {
         Ok(results)
     }
 
-    /// Removes the offsets of deleted topics. Keeps offsets that were committed under another topic id:
-    /// they belong to another topic of the same name.
+    /// Removes the offsets of deleted topics. Keeps offsets that were committed under another topic
+    /// id: they belong to another topic of the same name.
     pub fn remove_deleted_topics(&mut self, topics: &[(&str, Option<[u8; 16]>)]) -> Effects {
         let mut effects = Effects::default();
         let is_deleted = |name: &str, offset: &CommittedOffset| {
@@ -343,7 +355,9 @@ impl GroupShard {
         effects
     }
 
-    /// Removes a group's expired offsets, and the group itself if it is then empty. Otherwise schedules the next check. Offsets stay while a transaction on the group is open, and for topics that are subscribed or mirrored.
+    /// Removes a group's expired offsets, and the group itself if it is then empty. Otherwise
+    /// schedules the next check. Offsets stay while a transaction on the group is open, and for
+    /// topics that are subscribed or mirrored.
     pub(super) fn expire_offsets(
         &mut self,
         now: Duration,
@@ -416,7 +430,9 @@ enum RetentionStart {
 }
 
 impl RetentionStart {
-    /// From when the retention time of this group's offsets counts (KIP-211). `None` while its offsets do not expire. An empty group with server-side assignment (`managed`) counts from when its last member left.
+    /// From when the retention time of this group's offsets counts (KIP-211). `None` while its
+    /// offsets do not expire. An empty group with server-side assignment (`managed`) counts from
+    /// when its last member left.
     fn for_group(group: &Group) -> Option<Self> {
         if let Some(managed) = group.managed.as_ref().filter(|managed| managed.is_empty()) {
             return Some(Self::NotBefore(managed.target_time));
@@ -438,7 +454,8 @@ impl RetentionStart {
         }
     }
 
-    /// Whether `offset` has expired: by its own expiry time if the commit set one, else by the configured retention.
+    /// Whether `offset` has expired: by its own expiry time if the commit set one, else by the
+    /// configured retention.
     fn is_expired(
         &self,
         offset: &CommittedOffset,
@@ -465,8 +482,8 @@ fn to_committed_offset(
     wall_time: Timestamp,
     expire_timestamp: Option<Timestamp>,
 ) -> CommittedOffset {
-    // A record with its own expiry time has no field for the leader epoch and the topic id. The state
-    // must equal what a replay gives, so they are dropped here too.
+    // A record with its own expiry time has no field for the leader epoch and the topic id. The
+    // state must equal what a replay gives, so they are dropped here too.
     let has_default_expiry = expire_timestamp.is_none();
     CommittedOffset {
         offset: partition.offset,

@@ -1,8 +1,9 @@
 //! Offsets that were committed in transactions which are still open.
 //!
-//! They count once the transaction is committed, and not at all if it is aborted. If several commits
-//! concern the same partition, the one that was written last decides, not the one whose transaction ends
-//! last. That is why an entry stays until its transaction ends, even if a later commit made it void.
+//! They count once the transaction is committed, and not at all if it is aborted. If several
+//! commits concern the same partition, the one that was written last decides, not the one whose
+//! transaction ends last. That is why an entry stays until its transaction ends, even if a later
+//! commit made it void.
 
 use crate::effects::record::CoordinatorRecord;
 use crate::offsets::offset_tombstone;
@@ -92,7 +93,8 @@ impl PendingOffsets {
             .for_each(|entry| entry.offset = None);
     }
 
-    /// Invalidates a group's pending transactional commits that `should_remove` selects, and adds a tombstone for each of their partitions.
+    /// Invalidates a group's pending transactional commits that `should_remove` selects, and adds a
+    /// tombstone for each of their partitions.
     pub(super) fn remove_where(
         &mut self,
         group: &str,
@@ -119,7 +121,8 @@ impl PendingOffsets {
         }
     }
 
-    /// Ends a producer's transaction, and forgets its pending offset commits. If it was committed, returns those offsets that no later commit has superseded.
+    /// Ends a producer's transaction, and forgets its pending offset commits. If it was committed,
+    /// returns those offsets that no later commit has superseded.
     pub(super) fn end_transaction(
         &mut self,
         producer: ProducerId,

@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
-    /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad record
-    /// must not make all groups of the partition unavailable.
+    /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad
+    /// record must not make all groups of the partition unavailable.
     ///
-    /// `producer` is set for a record of a transaction. [`GroupShard::end_transaction`] applies its marker.
+    /// `producer` is set for a record of a transaction. [`GroupShard::end_transaction`] applies its
+    /// marker.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, producer: Option<ProducerId>) {
         match self.apply_record(key, value, producer) {
             Ok(true) => self.replayed.applied += 1,
@@ -35,7 +36,9 @@ impl GroupShard {
         self.replayed
     }
 
-    /// Decodes and applies one record of `__consumer_offsets`: an offset, a classic group, a RocketMQ member or lock, or a record of a group with server-side assignment. A `value` of `None` is a tombstone. Returns false if this coordinator does not use the record's type.
+    /// Decodes and applies one record of `__consumer_offsets`: an offset, a classic group, a
+    /// RocketMQ member or lock, or a record of a group with server-side assignment. A `value` of
+    /// `None` is a tombstone. Returns false if this coordinator does not use the record's type.
     fn apply_record(
         &mut self,
         key: &[u8],
@@ -127,13 +130,13 @@ impl GroupShard {
         }
     }
 
-    /// Ends the replay. From now on the shard takes requests. All members get a new session, as nobody
-    /// received their heartbeats meanwhile.
+    /// Ends the replay. From now on the shard takes requests. All members get a new session, as
+    /// nobody received their heartbeats meanwhile.
     pub fn finish_loading(&mut self, now: Duration) {
         let interval = self.config.offsets_check_interval;
         let spread_ms = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
-        // There are no replies, as no request is parked yet, and no records: a rebalance writes none until
-        // members join or their sessions end.
+        // There are no replies, as no request is parked yet, and no records: a rebalance writes
+        // none until members join or their sessions end.
         let mut effects = Effects::default();
         let wall_time = Timestamp::NONE; // Only used when a group becomes empty, which does not happen here.
 
@@ -149,7 +152,8 @@ impl GroupShard {
             };
             group.begin_sessions(context);
 
-            // A conversion between the classic and the managed form was interrupted. The classic record decides.
+            // A conversion between the classic and the managed form was interrupted. The classic
+            // record decides.
             if let Some(managed) = group.managed.take_if(|_| group.protocol_type.is_some()) {
                 self.pending_tombstones
                     .extend(managed.into_tombstones(context.timers));

@@ -1,5 +1,6 @@
-//! Errors of transaction requests. The variants are named after Kafka's error codes, and the front end maps
-//! them one to one. Older versions of a request get `INVALID_PRODUCER_EPOCH` for `ProducerFenced`.
+//! Errors of transaction requests. The variants are named after Kafka's error codes, and the front
+//! end maps them one to one. Older versions of a request get `INVALID_PRODUCER_EPOCH` for
+//! `ProducerFenced`.
 
 /// Why a transaction request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
@@ -37,8 +38,8 @@ pub enum TransactionError {
     /// There is no such transactional id.
     #[error("there is no such transactional id")]
     TransactionalIdNotFound,
-    /// The protocol has no error for the reason: the transaction has too many partitions, or the shard too
-    /// many transactional ids.
+    /// The protocol has no error for the reason: the transaction has too many partitions, or the
+    /// shard too many transactional ids.
     #[error("the request cannot be carried out")]
     UnknownServerError,
 }

@@ -9,7 +9,8 @@ use records::Timestamp;
 use std::sync::Arc;
 
 impl TransactionShard {
-    /// Describes the transaction of a transactional id. While it is being committed or aborted, only the partitions that still lack their marker are listed.
+    /// Describes the transaction of a transactional id. While it is being committed or aborted,
+    /// only the partitions that still lack their marker are listed.
     pub(super) fn describe(
         &self,
         transactional_id: &str,
@@ -43,7 +44,8 @@ impl TransactionShard {
         })
     }
 
-    /// Lists the transactional ids that match all filters of the request, and the state names in it that do not exist.
+    /// Lists the transactional ids that match all filters of the request, and the state names in it
+    /// that do not exist.
     pub(super) fn list(&self, wall_time: Timestamp, request: ListRequest) -> TransactionList {
         let mut states = Vec::new();
         let mut unknown_states = Vec::new();
@@ -89,7 +91,9 @@ impl TransactionShard {
     }
 }
 
-/// The producer id and epoch to show in DescribeTransactions and ListTransactions. While a transaction is being committed or aborted, they are those of its markers, whose epoch may be bumped.
+/// The producer id and epoch to show in DescribeTransactions and ListTransactions. While a
+/// transaction is being committed or aborted, they are those of its markers, whose epoch may be
+/// bumped.
 fn visible_producer(entry: &TransactionEntry) -> Producer {
     match entry.state.phase {
         TransactionPhase::Ending { marker, .. } => marker,

@@ -10,11 +10,11 @@ use std::sync::Arc;
 pub enum TransactionReply {
     /// To an init: the client's producer id and epoch from now on.
     Init(Result<Producer, TransactionError>),
-    /// To a request to add or verify partitions: those that are not in the transaction. The client has to
-    /// abort it (`TRANSACTION_ABORTABLE`). Empty if they were added.
+    /// To a request to add or verify partitions: those that are not in the transaction. The client
+    /// has to abort it (`TRANSACTION_ABORTABLE`). Empty if they were added.
     AddPartitions(Result<Vec<TopicPartition>, TransactionError>),
-    /// To an end: the client's producer id and epoch from now on. Requests before version 5 have no field for them, and do not
-    /// change them.
+    /// To an end: the client's producer id and epoch from now on. Requests before version 5 have no
+    /// field for them, and do not change them.
     End(Result<Producer, TransactionError>),
     /// To a report.
     MarkersWritten,
@@ -62,7 +62,8 @@ pub struct ListedTransaction {
 }
 
 impl TransactionReply {
-    /// Replaces a successful outcome by `error`, because the request's records could not be made durable. Any other reply stays.
+    /// Replaces a successful outcome by `error`, because the request's records could not be made
+    /// durable. Any other reply stays.
     #[must_use]
     pub fn into_error(self, error: TransactionError) -> Self {
         match self {

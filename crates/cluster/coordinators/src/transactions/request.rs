@@ -1,5 +1,5 @@
-//! Requests to a shard. They own their data: front ends copy it, so that a transaction never keeps a receive
-//! buffer alive.
+//! Requests to a shard. They own their data: front ends copy it, so that a transaction never keeps
+//! a receive buffer alive.
 
 use super::error::TransactionError;
 use super::reply::TransactionReply;
@@ -8,8 +8,8 @@ use records::ProducerId;
 use std::fmt;
 use std::sync::Arc;
 
-/// The prefix of the transactional ids of gateways. They expire early, and count against neither the shard's limit nor a per-user
-/// limit.
+/// The prefix of the transactional ids of gateways. They expire early, and count against neither
+/// the shard's limit nor a per-user limit.
 pub const GATEWAY_PREFIX: &str = "__walser-gateway-";
 
 /// Whether only gateways may use a transactional id.
@@ -38,14 +38,16 @@ pub enum TransactionRequest {
     List(ListRequest),
 }
 
-/// InitProducerId with a transactional id. Without one, the driver answers with an unused producer id.
+/// InitProducerId with a transactional id. Without one, the driver answers with an unused producer
+/// id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitRequest {
     /// The transactional id.
     pub transactional_id: String,
     /// The coordinator aborts a transaction after this time.
     pub timeout_ms: i32,
-    /// From version 3, the client's producer id and epoch so far, if it wants to continue after an error (KIP-360).
+    /// From version 3, the client's producer id and epoch so far, if it wants to continue after an
+    /// error (KIP-360).
     pub current_producer: Option<Producer>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
     pub unused_producer_id: Option<ProducerId>,
@@ -63,11 +65,11 @@ pub struct AddPartitionsRequest {
     pub partitions: Vec<TopicPartition>,
     /// The client's transaction version: 2 if a partition's leader adds it, 0 if the client does.
     pub version: i8,
-    /// Adds nothing and answers which partitions are in the transaction. Leaders ask for clients that add
-    /// partitions themselves.
+    /// Adds nothing and answers which partitions are in the transaction. Leaders ask for clients
+    /// that add partitions themselves.
     pub verify_only: bool,
-    /// The partitions that have had an unclean election, each with a checksum of its last such election. The driver fills this
-    /// in.
+    /// The partitions that have had an unclean election, each with a checksum of its last such
+    /// election. The driver fills this in.
     pub unclean_elections: Vec<(TopicPartition, u32)>,
 }
 
@@ -82,16 +84,18 @@ pub struct EndRequest {
     pub commit: bool,
     /// The client's transaction version: 2 from version 5 of the request, else 0.
     pub version: i8,
-    /// For a commit before version 2: where the open transaction starts in each partition, as the leaders report it. The driver
-    /// fills this in.
+    /// For a commit before version 2: where the open transaction starts in each partition, as the
+    /// leaders report it. The driver fills this in.
     pub starts: TransactionStarts,
-    /// The transaction that the driver has checked, by `TransactionShard::transaction_token`. The check takes time, in which the client can repeat its commit and begin another transaction.
+    /// The transaction that the driver has checked, by `TransactionShard::transaction_token`. The
+    /// check takes time, in which the client can repeat its commit and begin another transaction.
     pub checked_transaction: Option<(u64, records::Timestamp)>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
     pub unused_producer_id: Option<ProducerId>,
 }
 
-/// Partitions that need no marker any more. The driver may report them one by one, and repeat itself.
+/// Partitions that need no marker any more. The driver may report them one by one, and repeat
+/// itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarkersWritten {
     /// The transactional id.
@@ -115,7 +119,8 @@ pub struct ListRequest {
     pub pattern: Option<IdPattern>,
 }
 
-/// Decides which transactional ids match a pattern that a client sent. It must take linear time at most.
+/// Decides which transactional ids match a pattern that a client sent. It must take linear time at
+/// most.
 #[derive(Clone)]
 pub struct IdPattern(pub Arc<dyn Fn(&str) -> bool + Send + Sync>);
 
@@ -139,7 +144,8 @@ impl TransactionRequest {
         }
     }
 
-    /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
+    /// The reply that rejects the request with `error`. It is also used while the coordinator is
+    /// loading or closed.
     #[must_use]
     pub fn error_reply(&self, error: TransactionError) -> TransactionReply {
         match self {

@@ -1,8 +1,8 @@
 //! How requests change the state of a transactional id.
 //!
-//! Two kinds of clients use it. Those of version 2 get a new epoch at the end of each transaction, so a
-//! request that comes late or twice names the transaction it was meant for. Older ones keep their epoch, and
-//! only an init or a timeout raises it.
+//! Two kinds of clients use it. Those of version 2 get a new epoch at the end of each transaction,
+//! so a request that comes late or twice names the transaction it was meant for. Older ones keep
+//! their epoch, and only an init or a timeout raises it.
 
 use super::error::TransactionError;
 use super::state::{
@@ -42,9 +42,11 @@ pub(super) enum Decision {
     Retry(TransactionMetadata),
 }
 
-/// The first state of a new transactional id, which gets the producer id `unused_id`. Fails if the caller has not supplied one.
+/// The first state of a new transactional id, which gets the producer id `unused_id`. Fails if the
+/// caller has not supplied one.
 ///
-/// `client_producer` is what the client had before its transactional id expired. It is kept as the previous producer, so that a retry of the request is recognized.
+/// `client_producer` is what the client had before its transactional id expired. It is kept as the
+/// previous producer, so that a retry of the request is recognized.
 pub(super) fn initial_state(
     client_producer: Option<Producer>,
     timeout_ms: i32,
@@ -64,7 +66,9 @@ pub(super) fn initial_state(
 }
 
 impl TransactionMetadata {
-    /// Handles InitProducerId: a new client takes over the transactional id (`client_producer` is `None`), or its client continues after an error (KIP-360). An open transaction is aborted first, and the client has to retry. `unused_id` is needed only if the epochs are exhausted.
+    /// Handles InitProducerId: a new client takes over the transactional id (`client_producer` is
+    /// `None`), or its client continues after an error (KIP-360). An open transaction is aborted
+    /// first, and the client has to retry. `unused_id` is needed only if the epochs are exhausted.
     pub(super) fn init(
         &self,
         client_producer: Option<Producer>,
@@ -108,7 +112,8 @@ impl TransactionMetadata {
         }))
     }
 
-    /// Returns the state with `partitions` added to the sender's transaction, which begins if none is open. `None` if the transaction has all of them already.
+    /// Returns the state with `partitions` added to the sender's transaction, which begins if none
+    /// is open. `None` if the transaction has all of them already.
     pub(super) fn add_partitions(
         &self,
         sender: Producer,
@@ -167,7 +172,8 @@ impl TransactionMetadata {
         Ok(partitions)
     }
 
-    /// Handles EndTxn: commits or aborts the sender's transaction. From transaction version 2, this also bumps the epoch. `unused_id` is needed only if the epochs are exhausted.
+    /// Handles EndTxn: commits or aborts the sender's transaction. From transaction version 2, this
+    /// also bumps the epoch. `unused_id` is needed only if the epochs are exhausted.
     pub(super) fn end(
         &self,
         sender: Producer,
@@ -226,7 +232,9 @@ impl TransactionMetadata {
         }
     }
 
-    /// Handles an EndTxn that still has the producer's previous epoch: the response was lost, or the transaction timed out. It succeeds only if it asks for the outcome that the transaction has.
+    /// Handles an EndTxn that still has the producer's previous epoch: the response was lost, or
+    /// the transaction timed out. It succeeds only if it asks for the outcome that the transaction
+    /// has.
     fn retry_end(
         &self,
         outcome: Outcome,
@@ -259,10 +267,13 @@ impl TransactionMetadata {
         }
     }
 
-    /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch, without a request of its producer. `owner` is that producer if it may continue afterwards, and `None` if it is fenced.
+    /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch,
+    /// without a request of its producer. `owner` is that producer if it may continue afterwards,
+    /// and `None` if it is fenced.
     pub(super) fn force_abort(&self, owner: Option<Producer>, wall_time: Timestamp) -> Self {
         let marker = self.producer.with_next_epoch();
-        // Markers of transaction version 2 need a higher epoch. If the epoch is already the largest, use version 1, in which partitions accept an equal one.
+        // Markers of transaction version 2 need a higher epoch. If the epoch is already the
+        // largest, use version 1, in which partitions accept an equal one.
         let version = if marker == self.producer { 1 } else { 2 };
         let state = self.prepare_end(Outcome::Abort, marker, version, wall_time);
         Self {
@@ -272,9 +283,11 @@ impl TransactionMetadata {
         }
     }
 
-    /// Fences every producer of this transactional id, after an unclean election has lost its latest states. Returns the new state.
+    /// Fences every producer of this transactional id, after an unclean election has lost its
+    /// latest states. Returns the new state.
     ///
-    /// The lost epochs are unknown, so this takes the largest epoch. The next client then gets a new producer id. An open transaction may lack some of its partitions, so it is aborted.
+    /// The lost epochs are unknown, so this takes the largest epoch. The next client then gets a
+    /// new producer id. An open transaction may lack some of its partitions, so it is aborted.
     pub(super) fn fence_all(&self, wall_time: Timestamp) -> Self {
         let producer = Producer {
             epoch: ProducerEpoch(i16::MAX),
@@ -296,7 +309,9 @@ impl TransactionMetadata {
         }
     }
 
-    /// Returns a copy of this state with the transaction's first offset in each of its partitions. That offset tells it from later transactions of the same producer epoch. Only a transaction that is being committed stores them.
+    /// Returns a copy of this state with the transaction's first offset in each of its partitions.
+    /// That offset tells it from later transactions of the same producer epoch. Only a transaction
+    /// that is being committed stores them.
     pub(super) fn with_starts(&self, mut known_starts: TransactionStarts) -> Self {
         let mut state = self.clone();
         if let TransactionPhase::Ending {
@@ -324,7 +339,8 @@ impl TransactionMetadata {
         self.with_phase(TransactionPhase::Ended { committed }, wall_time)
     }
 
-    /// Returns the state in which the open transaction has its outcome, and waits for its markers. They are written under the producer id and epoch `marker`.
+    /// Returns the state in which the open transaction has its outcome, and waits for its markers.
+    /// They are written under the producer id and epoch `marker`.
     fn prepare_end(
         &self,
         outcome: Outcome,
@@ -352,7 +368,9 @@ impl TransactionMetadata {
         Self { version, ..state }
     }
 
-    /// A copy of this transaction state in another phase, updated at `wall_time`. It resets `election_checksum`, with which an open transaction detects unclean elections in its partitions. A caller that adds partitions sets it again.
+    /// A copy of this transaction state in another phase, updated at `wall_time`. It resets
+    /// `election_checksum`, with which an open transaction detects unclean elections in its
+    /// partitions. A caller that adds partitions sets it again.
     fn with_phase(&self, phase: TransactionPhase, wall_time: Timestamp) -> Self {
         Self {
             producer: self.producer,
@@ -366,7 +384,8 @@ impl TransactionMetadata {
         }
     }
 
-    /// Checks that a request has the current producer id and epoch. The largest epoch (an exhausted one) is reserved for fencing, so no client may use it.
+    /// Checks that a request has the current producer id and epoch. The largest epoch (an exhausted
+    /// one) is reserved for fencing, so no client may use it.
     fn check_sender(&self, sender: Producer) -> Result<(), TransactionError> {
         if sender.id != self.producer.id {
             Err(TransactionError::InvalidProducerIdMapping)
@@ -377,7 +396,8 @@ impl TransactionMetadata {
         }
     }
 
-    /// The current producer id and epoch, for a client that repeats a request. If a timeout has exhausted the epochs, it is `unused_id`.
+    /// The current producer id and epoch, for a client that repeats a request. If a timeout has
+    /// exhausted the epochs, it is `unused_id`.
     fn current_or_new_producer(
         &self,
         unused_id: Option<ProducerId>,

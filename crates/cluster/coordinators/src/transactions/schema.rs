@@ -1,5 +1,6 @@
-//! The records of `__transaction_state`, in Kafka's schemas `TransactionLogKey` and `TransactionLogValue`.
-//! The JSON resources of Kafka's `kafka-transaction-coordinator` jar define them.
+//! The records of `__transaction_state`, in Kafka's schemas `TransactionLogKey` and
+//! `TransactionLogValue`. The JSON resources of Kafka's `kafka-transaction-coordinator` jar define
+//! them.
 //!
 //! Reads key 0 and values 0 and 1. Writes value 1, whose tagged fields are:
 //!
@@ -12,11 +13,12 @@
 //! | 1000 | previous producer epoch | [`TransactionMetadata::previous_producer`]; a field of ours, which Kafka skips |
 //! | 1001 | starts of a commit | ours too: an `i64` offset and an `i32` leader epoch for each partition in order, or -1 |
 //!
-//! Kafka always writes the previous producer id, and lets nobody but the end of a transaction use it after a
-//! restart. Without tag 1000, it is therefore ignored unless a transaction of version 2 was ended.
+//! Kafka always writes the previous producer id, and lets nobody but the end of a transaction use
+//! it after a restart. Without tag 1000, it is therefore ignored unless a transaction of version 2
+//! was ended.
 //!
-//! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared count is
-//! used for an allocation.
+//! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared
+//! count is used for an allocation.
 
 use super::state::{
     Producer, TopicPartition, TransactionMetadata, TransactionPhase, TransactionStart,
@@ -65,7 +67,9 @@ pub fn encode_key(transactional_id: &str) -> Vec<u8> {
     out
 }
 
-/// Encodes the state of a transactional id as Kafka's `TransactionLogValue`, version 1. While a transaction is being ended, the main fields have the producer id and epoch of its markers, and tagged fields have those of the client.
+/// Encodes the state of a transactional id as Kafka's `TransactionLogValue`, version 1. While a
+/// transaction is being ended, the main fields have the producer id and epoch of its markers, and
+/// tagged fields have those of the client.
 #[must_use]
 pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
     let no_partitions = BTreeSet::new();
@@ -130,7 +134,8 @@ pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
     out
 }
 
-/// Encodes the tagged field that says where a transaction that is being ended starts in each partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
+/// Encodes the tagged field that says where a transaction that is being ended starts in each
+/// partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
 fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
     let TransactionPhase::Ending {
         partitions, starts, ..
@@ -277,7 +282,9 @@ fn decode_producer(id: i64, epoch: i16) -> Result<Producer, MalformedRecord> {
     })
 }
 
-/// Builds the phase of a transaction from its decoded record. `marker` is the record's producer, under which any markers are written. `starts` has the transaction's first offset in each partition, in order.
+/// Builds the phase of a transaction from its decoded record. `marker` is the record's producer,
+/// under which any markers are written. `starts` has the transaction's first offset in each
+/// partition, in order.
 fn decode_phase(
     status: TransactionState,
     marker: Producer,
@@ -291,7 +298,8 @@ fn decode_phase(
     match status {
         TransactionState::Empty => TransactionPhase::Empty,
         TransactionState::Ongoing => TransactionPhase::Ongoing { partitions },
-        // Kafka records this for the end of a transaction without partitions. There are no markers to write.
+        // Kafka records this for the end of a transaction without partitions. There are no markers
+        // to write.
         TransactionState::PrepareCommit | TransactionState::PrepareAbort
             if partitions.is_empty() =>
         {
@@ -324,7 +332,9 @@ fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, M
     }
 }
 
-/// Decodes the producer id and epoch that the client had before the last bump. Kafka stores no previous epoch, so for its records the epoch is derived from the current one, and only after a transaction of version 2 has ended.
+/// Decodes the producer id and epoch that the client had before the last bump. Kafka stores no
+/// previous epoch, so for its records the epoch is derived from the current one, and only after a
+/// transaction of version 2 has ended.
 fn previous_producer(
     producer: Producer,
     phase: &TransactionPhase,
@@ -347,7 +357,8 @@ fn previous_producer(
     (epoch.0 >= 0).then_some(Producer { id, epoch })
 }
 
-/// Reads the partitions of a stored transaction, which are grouped by topic. `flexible` selects Kafka's compact encoding.
+/// Reads the partitions of a stored transaction, which are grouped by topic. `flexible` selects
+/// Kafka's compact encoding.
 fn read_partitions(
     reader: &mut Reader<'_>,
     flexible: bool,
@@ -381,8 +392,8 @@ fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malforme
     }
 }
 
-/// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers spell out that default of
-/// Kafka's.
+/// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers
+/// spell out that default of Kafka's.
 fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), MalformedRecord> {
     let mut reader = Reader::new(bytes);
     match tag {

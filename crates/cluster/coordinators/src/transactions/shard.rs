@@ -1,8 +1,12 @@
 //! One partition of `__transaction_state`: all transactional ids that hash to it.
 //!
-//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and ticks. The state changes before the records are committed; replies and marker writes wait for the records (see [`TransactionEffects`]). Nothing is undone: when an append fails, the driver closes the shard and replays the log into a new one.
+//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and
+//! ticks. The state changes before the records are committed; replies and marker writes wait for
+//! the records (see [`TransactionEffects`]). Nothing is undone: when an append fails, the driver
+//! closes the shard and replays the log into a new one.
 //!
-//! Deadlines are monotonic. Only after a replay are they computed from the times of day in the records.
+//! Deadlines are monotonic. Only after a replay are they computed from the times of day in the
+//! records.
 //!
 //! The driver guards a shard with one lock.
 
@@ -75,7 +79,8 @@ impl TransactionEntry {
         }
     }
 
-    /// If the transaction is being committed or aborted, returns the task of writing its markers, under the shard's next sequence number. Otherwise `None`.
+    /// If the transaction is being committed or aborted, returns the task of writing its markers,
+    /// under the shard's next sequence number. Otherwise `None`.
     fn start_marker_write(
         &mut self,
         id: &Arc<str>,
@@ -95,7 +100,9 @@ impl TransactionEntry {
         self.write_sequence = *last_sequence;
         self.partitions_without_marker.clone_from(partitions);
         Some(MarkerWrite {
-            // Before transaction version 2, the producer differs from that of the markers only after an unclean election has fenced it. That election may have lost the record that says that the markers were written.
+            // Before transaction version 2, the producer differs from that of the markers only
+            // after an unclean election has fenced it. That election may have lost the record that
+            // says that the markers were written.
             may_be_complete: self.state.version < 2 && *marker != self.state.producer,
             starts: starts.clone(),
             sequence: self.write_sequence,
@@ -117,7 +124,8 @@ struct Context<'a> {
 }
 
 impl TransactionShard {
-    /// An empty shard, to replay a log into. Rejects requests until [`TransactionShard::finish_loading`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until
+    /// [`TransactionShard::finish_loading`] is called.
     #[must_use]
     pub fn new(config: TransactionConfig) -> Self {
         Self {
@@ -186,7 +194,8 @@ impl TransactionShard {
         effects
     }
 
-    /// Handles InitProducerId: checks the id and the timeout, then creates the transactional id or gives it a new producer epoch.
+    /// Handles InitProducerId: checks the id and the timeout, then creates the transactional id or
+    /// gives it a new producer epoch.
     fn init(
         &mut self,
         context: &mut Context<'_>,
@@ -219,7 +228,8 @@ impl TransactionShard {
                 )?;
                 self.apply_decision(context, &id, decision)
             }
-            // The ids of the broker's own gateways do not count against the limit. Kafka has no error code for that limit.
+            // The ids of the broker's own gateways do not count against the limit. Kafka has no
+            // error code for that limit.
             None if !is_gateway_id(id) && self.client_id_count() >= self.config.ids_max => {
                 Err(TransactionError::UnknownServerError.into())
             }
@@ -235,7 +245,9 @@ impl TransactionShard {
         }
     }
 
-    /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and returns those that are not in it. Fails if the transaction's record would leave no space for its end.
+    /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and
+    /// returns those that are not in it. Fails if the transaction's record would leave no space for
+    /// its end.
     fn add_partitions(
         &mut self,
         context: &mut Context<'_>,
@@ -261,7 +273,8 @@ impl TransactionShard {
             return Ok(Vec::new());
         };
 
-        // Remember the new partitions' last unclean elections, so that the commit can tell whether one has happened since.
+        // Remember the new partitions' last unclean elections, so that the commit can tell whether
+        // one has happened since.
         let is_new = |partition: &TopicPartition| !matches!(&entry.state.phase, TransactionPhase::Ongoing { partitions } if partitions.contains(partition));
         let added: BTreeMap<_, _> = unclean_elections
             .into_iter()
@@ -286,7 +299,9 @@ impl TransactionShard {
         Ok(Vec::new())
     }
 
-    /// Handles EndTxn. Before a commit, the caller checks the open transaction with the leaders of its partitions. `checked_transaction` identifies the transaction that it checked. If another has begun since, the client has to retry.
+    /// Handles EndTxn. Before a commit, the caller checks the open transaction with the leaders of
+    /// its partitions. `checked_transaction` identifies the transaction that it checked. If another
+    /// has begun since, the client has to retry.
     ///
     /// `starts` has the transaction's first offset in each partition.
     fn end(
@@ -325,7 +340,8 @@ impl TransactionShard {
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()
         {
-            // Store the transaction's start offsets only if they fit. Every transaction must be able to end, also one whose partitions fill the record.
+            // Store the transaction's start offsets only if they fit. Every transaction must be
+            // able to end, also one whose partitions fill the record.
             let with_starts = state.with_starts(starts);
             if records_size(&[state_record(&id, &with_starts)]) <= self.config.records_bytes_max {
                 *state = with_starts;
@@ -334,7 +350,8 @@ impl TransactionShard {
         self.apply_decision(context, &id, decision)
     }
 
-    /// Records the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier marker writes.
+    /// Records the partitions that have their marker, and completes the transaction once all have.
+    /// Ignores reports about earlier marker writes.
     fn on_markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
         let Some(entry) = self.entries.get_mut(&report.transactional_id) else {
             return;
@@ -364,7 +381,8 @@ impl TransactionShard {
         Ok((Arc::clone(id), entry))
     }
 
-    /// Stores the state that `decision` has, if any, and returns the producer id and epoch for the reply.
+    /// Stores the state that `decision` has, if any, and returns the producer id and epoch for the
+    /// reply.
     fn apply_decision(
         &mut self,
         context: &mut Context<'_>,
@@ -396,7 +414,9 @@ impl TransactionShard {
         self.enter_state(context, id, state);
     }
 
-    /// Enters a new state whose record is already written. A new transaction gets its timeout, and an idle id its expiry. A transaction that has just got its outcome starts to write its markers.
+    /// Enters a new state whose record is already written. A new transaction gets its timeout, and
+    /// an idle id its expiry. A transaction that has just got its outcome starts to write its
+    /// markers.
     fn enter_state(
         &mut self,
         context: &mut Context<'_>,
@@ -425,7 +445,8 @@ impl TransactionShard {
                     .marker_writes
                     .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
             }
-            // The deadline of the transaction stays. Nothing happens when it passes during the ending.
+            // The deadline of the transaction stays. Nothing happens when it passes during the
+            // ending.
             TransactionPhase::Ongoing { .. } | TransactionPhase::Ending { .. } => return,
             TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
                 self.config.expiration_of(id)
@@ -435,8 +456,8 @@ impl TransactionShard {
         self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
     }
 
-    /// The earliest time at which [`TransactionShard::tick`] can have something to do. It may find nothing, as
-    /// a postponed deadline is only noticed at its old time.
+    /// The earliest time at which [`TransactionShard::tick`] can have something to do. It may find
+    /// nothing, as a postponed deadline is only noticed at its old time.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
         match self.availability {
@@ -447,8 +468,8 @@ impl TransactionShard {
         }
     }
 
-    /// Aborts transactions that have timed out, and removes transactional ids that have expired. Stops when
-    /// the records fill a batch; the rest is due at once.
+    /// Aborts transactions that have timed out, and removes transactional ids that have expired.
+    /// Stops when the records fill a batch; the rest is due at once.
     pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
         let context = &mut Context {
@@ -475,7 +496,8 @@ impl TransactionShard {
         effects
     }
 
-    /// Handles a transactional id's timer, unless it was postponed: aborts a transaction that has timed out, or deletes an idle transactional id.
+    /// Handles a transactional id's timer, unless it was postponed: aborts a transaction that has
+    /// timed out, or deletes an idle transactional id.
     fn on_timeout(&mut self, context: &mut Context<'_>, id: &Arc<str>) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
@@ -506,19 +528,24 @@ impl TransactionShard {
         }
     }
 
-    /// Closes the shard because an append of its records failed. Rejects all later requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the new shard that the driver loads from the log.
+    /// Closes the shard because an append of its records failed. Rejects all later requests with
+    /// `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the new
+    /// shard that the driver loads from the log.
     pub fn close_after_failure(&mut self) {
         self.close(TransactionError::CoordinatorNotAvailable);
     }
 
-    /// Closes the shard. Rejects all later requests with `error`, which is `NotCoordinator` if the partition has moved.
+    /// Closes the shard. Rejects all later requests with `error`, which is `NotCoordinator` if the
+    /// partition has moved.
     pub fn close(&mut self, error: TransactionError) {
         self.entries.clear();
         self.timers.clear();
         self.availability = Availability::Closed(error);
     }
 
-    /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the broker's own gateways, or the ids that its ACL allows (its [scope](access::Acls::longest_allowed_prefix)) are within their part of the limit.
+    /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the
+    /// broker's own gateways, or the ids that its ACL allows (its
+    /// [scope](access::Acls::longest_allowed_prefix)) are within their part of the limit.
     #[must_use]
     pub fn has_capacity_for(&self, id: &str, scope: Option<&str>) -> bool {
         let count_in_scope = || {
@@ -557,7 +584,8 @@ impl TransactionShard {
     }
 }
 
-/// Converts the outcome of InitProducerId or EndTxn to its reply. `NeedsProducerId` asks the caller to repeat the request with an unused producer id.
+/// Converts the outcome of InitProducerId or EndTxn to its reply. `NeedsProducerId` asks the caller
+/// to repeat the request with an unused producer id.
 fn to_reply(
     outcome: Result<Producer, Rejection>,
     wrap: impl FnOnce(Result<Producer, TransactionError>) -> TransactionReply,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 /// A topic and a partition index.
 pub type TopicPartition = (Arc<str>, i32);
 
-/// The first record of a transaction in a partition. It identifies the transaction there, because clients before version 2 use
-/// one producer epoch for many.
+/// The first record of a transaction in a partition. It identifies the transaction there, because
+/// clients before version 2 use one producer epoch for many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionStart {
     /// Its offset.
@@ -41,10 +41,12 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// The last epoch that a client may get. The one above it is left for the marker that fences the client.
+    /// The last epoch that a client may get. The one above it is left for the marker that fences
+    /// the client.
     pub const EPOCH_MAX: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
-    /// The producer with the next epoch, which may be one that no client may get. The largest epoch stays.
+    /// The producer with the next epoch, which may be one that no client may get. The largest epoch
+    /// stays.
     #[must_use]
     pub const fn with_next_epoch(self) -> Self {
         Self {
@@ -65,8 +67,9 @@ impl Producer {
 pub struct TransactionMetadata {
     /// The producer whose requests are accepted. No client has it yet if its epoch is exhausted.
     pub producer: Producer,
-    /// The value of `producer` before its own last request, or a timeout, changed it. The client may not know of the change, so
-    /// its next request may still carry this value. `None` once a new transaction begins, and if another client has taken over.
+    /// The value of `producer` before its own last request, or a timeout, changed it. The client
+    /// may not know of the change, so its next request may still carry this value. `None` once a
+    /// new transaction begins, and if another client has taken over.
     pub previous_producer: Option<Producer>,
     /// The timeout of its transactions.
     pub timeout_ms: i32,
@@ -74,12 +77,14 @@ pub struct TransactionMetadata {
     pub phase: TransactionPhase,
     /// When the transaction began. `Timestamp::NONE` before the first one.
     pub started: Timestamp,
-    /// The sum of the checksums of the last unclean elections of the open transaction's partitions, each as it was when the
-    /// partition was added. If it has changed since, records of the transaction may be gone.
+    /// The sum of the checksums of the last unclean elections of the open transaction's partitions,
+    /// each as it was when the partition was added. If it has changed since, records of the
+    /// transaction may be gone.
     pub election_checksum: i64,
     /// The time of the last change.
     pub updated: Timestamp,
-    /// The transaction version of the last change. While a transaction is being ended, that of its markers.
+    /// The transaction version of the last change. While a transaction is being ended, that of its
+    /// markers.
     pub version: i8,
 }
 

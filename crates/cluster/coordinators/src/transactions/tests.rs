@@ -1,4 +1,5 @@
-//! Tests of whole shards: each rule, and random clients over a network that delays, repeats and loses.
+//! Tests of whole shards: each rule, and random clients over a network that delays, repeats and
+//! loses.
 
 mod clients;
 mod driver;

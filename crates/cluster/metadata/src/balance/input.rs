@@ -36,7 +36,8 @@ impl DiskUsage {
     }
 }
 
-/// How far the loads of two nodes may differ. The larger of the relative and the absolute limit applies.
+/// How far the loads of two nodes may differ. The larger of the relative and the absolute limit
+/// applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tolerance {
     /// The relative limit, in percent of the mean load.
@@ -54,8 +55,8 @@ impl Tolerance {
         bytes: 1 << 20,
         replicas: 1,
     };
-    /// A round of balancing begins by itself once the nodes exceed this tolerance. The distance to [`Self::TIGHT`] keeps logs
-    /// that grow and shrink from causing moves.
+    /// A round of balancing begins by itself once the nodes exceed this tolerance. The distance to
+    /// [`Self::TIGHT`] keeps logs that grow and shrink from causing moves.
     pub const LOOSE: Tolerance = Tolerance {
         percent: 30,
         bytes: 4 << 30,

@@ -1,8 +1,9 @@
 //! The moves that make nodes equal: first in racks, then in bytes, then in the number of replicas.
 //!
-//! No step undoes an earlier one. A move for racks spreads a partition further. A move for bytes keeps its racks, and lowers
-//! the sum of the squares of the nodes' weights. A move for numbers keeps both, and lowers the sum of the squares of the
-//! nodes' numbers. So the moves come to an end.
+//! No step undoes an earlier one. A move for racks spreads a partition further. A move for bytes
+//! keeps its racks, and lowers the sum of the squares of the nodes' weights. A move for numbers
+//! keeps both, and lowers the sum of the squares of the nodes' numbers. So the moves come to an
+//! end.
 
 use std::collections::HashSet;
 
@@ -16,10 +17,12 @@ const EXAMINED_REPLICAS_MAX: usize = 4_096;
 /// The most movable replicas that one search chooses among.
 const CANDIDATES_MAX: usize = 64;
 
-/// The step between two examined replicas. It is a prime, so a search visits no replica twice, and reaches many topics early.
+/// The step between two examined replicas. It is a prime, so a search visits no replica twice, and
+/// reaches many topics early.
 const SAMPLING_STRIDE: usize = 1_000_003;
 
-/// Plans moves among the serving brokers that accept replicas: first to spread replicas over racks, then to balance bytes, then replica counts.
+/// Plans moves among the serving brokers that accept replicas: first to spread replicas over racks,
+/// then to balance bytes, then replica counts.
 pub(super) fn balance_load(model: &mut ClusterModel<'_>, tolerance: Tolerance) {
     let is_eligible = |broker: &usize| {
         model.brokers[*broker].accepts_replicas
@@ -43,9 +46,11 @@ pub(super) fn balance_load(model: &mut ClusterModel<'_>, tolerance: Tolerance) {
     );
 }
 
-/// Whether the broker `destination` has disk space for the replica of `partition` that is now on `source`. All three are indexes into the model.
+/// Whether the broker `destination` has disk space for the replica of `partition` that is now on
+/// `source`. All three are indexes into the model.
 ///
-/// A nearly full disk qualifies only if the source disk is about as full (within one percentage point), as with brokers that share a disk.
+/// A nearly full disk qualifies only if the source disk is about as full (within one percentage
+/// point), as with brokers that share a disk.
 fn has_disk_space(
     model: &ClusterModel<'_>,
     partition: usize,
@@ -66,7 +71,8 @@ fn has_disk_space(
         })
 }
 
-/// Plans to move each replica that shares its rack with others of its partition to the least loaded broker in a rack with fewer of them. Brokers and partitions are indexes into the model.
+/// Plans to move each replica that shares its rack with others of its partition to the least loaded
+/// broker in a rack with fewer of them. Brokers and partitions are indexes into the model.
 fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
     let racks: HashSet<&str> = eligible_brokers
         .iter()
@@ -80,7 +86,8 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
         for index in 0..model.brokers[source].movable_partitions.len() {
             let partition = model.brokers[source].movable_partitions[index];
             let in_same_rack = model.replicas_in_rack(partition, source, Some(source));
-            // Skip a replica that is alone in its rack, or that an earlier planned move has taken off `source`.
+            // Skip a replica that is alone in its rack, or that an earlier planned move has taken
+            // off `source`.
             if in_same_rack == 0
                 || model.is_plan_full()
                 || !model
@@ -95,7 +102,8 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
                     && has_disk_space(model, partition, source, *destination)
             };
             let load = |destination: &usize| {
-                // A replica's weight is its size in bytes, or 0 if it is small. For a small one, only the replica count decides.
+                // A replica's weight is its size in bytes, or 0 if it is small. For a small one,
+                // only the replica count decides.
                 (
                     model.brokers[*destination].weight * model.weight(partition).min(1),
                     model.brokers[*destination].replica_count,
@@ -118,9 +126,11 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
     }
 }
 
-/// Plans moves from the most loaded brokers to the least loaded, until they differ by at most `percent` of the mean or by `gap_min`, whichever is more.
+/// Plans moves from the most loaded brokers to the least loaded, until they differ by at most
+/// `percent` of the mean or by `gap_min`, whichever is more.
 ///
-/// The load is the weight (bytes of the larger replicas) if `reason` is `Bytes`, and the replica count otherwise.
+/// The load is the weight (bytes of the larger replicas) if `reason` is `Bytes`, and the replica
+/// count otherwise.
 fn equalize_load(
     model: &mut ClusterModel<'_>,
     mut eligible_brokers: Vec<usize>,
@@ -183,9 +193,13 @@ fn equalize_load(
     }
 }
 
-/// Chooses the partition whose replica should move from the broker `source` to `destination`; all are indexes into the model. `None` if no sampled replica can move.
+/// Chooses the partition whose replica should move from the broker `source` to `destination`; all
+/// are indexes into the model. `None` if no sampled replica can move.
 ///
-/// Prefers a replica that closes at most half of the gap in bytes, or a tiny one when balancing replica counts. Next it prefers a topic that `destination` has too few replicas of. A *weight* is a size in bytes, with small replicas counted as 0. `sample_start` varies where the sampling begins.
+/// Prefers a replica that closes at most half of the gap in bytes, or a tiny one when balancing
+/// replica counts. Next it prefers a topic that `destination` has too few replicas of. A *weight*
+/// is a size in bytes, with small replicas counted as 0. `sample_start` varies where the sampling
+/// begins.
 fn choose_replica_to_move(
     model: &mut ClusterModel<'_>,
     source: usize,
@@ -197,7 +211,8 @@ fn choose_replica_to_move(
     let gap = source_broker
         .weight
         .saturating_sub(model.brokers[destination].weight);
-    // A replica of nearly the whole gap would only swap the loads of the two brokers, so allow two thirds at most.
+    // A replica of nearly the whole gap would only swap the loads of the two brokers, so allow two
+    // thirds at most.
     let (candidates, weight_max) = if reason == MoveReason::Bytes {
         (&source_broker.movable_large_partitions, gap / 3 * 2)
     } else {

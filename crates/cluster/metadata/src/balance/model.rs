@@ -1,6 +1,7 @@
 //! The cluster as it will be once all running and planned moves have ended.
 //!
-//! Partitions and brokers are identified by their indexes in two lists, which never change. The *weight* of a replica is its size in bytes, or 0 if it is small.
+//! Partitions and brokers are identified by their indexes in two lists, which never change. The
+//! *weight* of a replica is its size in bytes, or 0 if it is small.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,13 +16,16 @@ use crate::placement_control::{Move, MoveReason, PlacementMode, ServiceState};
 /// A replica has no weight if it is smaller than the mean size divided by this.
 const SMALL_REPLICA_DIVISOR: u64 = 16;
 
-/// A replica of at most this size has no weight either. Such replicas even out the counts without disturbing the bytes.
+/// A replica of at most this size has no weight either. Such replicas even out the counts without
+/// disturbing the bytes.
 const SMALL_REPLICA_BYTES: u64 = 64 << 10;
 
-/// A disk has headroom while its usage stays this many percentage points below `BalancerInput::full_percent`.
+/// A disk has headroom while its usage stays this many percentage points below
+/// `BalancerInput::full_percent`.
 const HEADROOM_PERCENT: u64 = 5;
 
-/// A disk that would reach `BalancerInput::full_percent` accepts only replicas of at most this size.
+/// A disk that would reach `BalancerInput::full_percent` accepts only replicas of at most this
+/// size.
 const TINY_REPLICA_BYTES: u64 = 1 << 20;
 
 /// Such a disk accepts a tiny replica only if this many copies of it would fit.
@@ -132,7 +136,8 @@ fn sized_partitions<'a>(image: &'a Image, input: &BalancerInput<'_>) -> Vec<Size
 }
 
 impl<'a> ClusterModel<'a> {
-    /// Builds the balancer's model of the brokers and their replica loads, in which at most `moves_max` moves can be planned.
+    /// Builds the balancer's model of the brokers and their replica loads, in which at most
+    /// `moves_max` moves can be planned.
     pub fn new(
         image: &'a Image,
         input: &'a BalancerInput<'a>,
@@ -163,7 +168,8 @@ impl<'a> ClusterModel<'a> {
             .map(|partition| partition.bytes)
             .sum::<u64>()
             / partitions.len().max(1) as u64;
-        // A serving broker that is down or has not reported its disks, but does not count as dead yet.
+        // A serving broker that is down or has not reported its disks, but does not count as dead
+        // yet.
         let is_unavailable = |broker: &BrokerModel<'_>| {
             broker.service == ServiceState::Serving
                 && !broker.accepts_replicas
@@ -187,9 +193,11 @@ impl<'a> ClusterModel<'a> {
         model
     }
 
-    /// Adds the replicas of `partition` (an index into the balancer's model) to the loads of their brokers. A replica's weight is its size in bytes, or 0 if it is small.
+    /// Adds the replicas of `partition` (an index into the balancer's model) to the loads of their
+    /// brokers. A replica's weight is its size in bytes, or 0 if it is small.
     ///
-    /// A running reassignment counts as finished. It is added to the plan, and its new replicas reserve disk space.
+    /// A running reassignment counts as finished. It is added to the plan, and its new replicas
+    /// reserve disk space.
     fn add_partition_load(&mut self, partition: usize) {
         let sized_partition @ SizedPartition {
             topic,
@@ -295,7 +303,8 @@ impl<'a> ClusterModel<'a> {
         }
     }
 
-    /// Whether a move of the partition could begin. The controller itself replaces replicas on removed nodes.
+    /// Whether a move of the partition could begin. The controller itself replaces replicas on
+    /// removed nodes.
     pub fn can_start_move(&self, partition: usize) -> bool {
         let sized = &self.partitions[partition];
         let is_registered = |node: &NodeId| self.broker_index(*node).is_some();
@@ -310,7 +319,8 @@ impl<'a> ClusterModel<'a> {
             && self.can_start_move(partition)
     }
 
-    /// The replicas that a partition without a running reassignment will have after the moves planned so far.
+    /// The replicas that a partition without a running reassignment will have after the moves
+    /// planned so far.
     pub fn planned_replicas(&self, partition: usize) -> &[NodeId] {
         self.move_by_partition
             .get(&partition)
@@ -319,7 +329,8 @@ impl<'a> ClusterModel<'a> {
             })
     }
 
-    /// Counts the planned replicas of `partition` in the rack of `broker`, apart from the one on the broker `except`. All are indexes into the model.
+    /// Counts the planned replicas of `partition` in the rack of `broker`, apart from the one on
+    /// the broker `except`. All are indexes into the model.
     pub fn replicas_in_rack(
         &self,
         partition: usize,
@@ -336,7 +347,8 @@ impl<'a> ClusterModel<'a> {
             .count()
     }
 
-    /// The disk of `broker` that would get a new replica of `partition`; both are indexes into the model. Prefers a disk with headroom, then the one with most free space.
+    /// The disk of `broker` that would get a new replica of `partition`; both are indexes into the
+    /// model. Prefers a disk with headroom, then the one with most free space.
     ///
     /// `None` if the broker has a replica already, or cannot accept one.
     pub fn disk_for_new_replica(&self, partition: usize, broker: usize) -> Option<&DiskUsage> {
@@ -390,7 +402,8 @@ impl<'a> ClusterModel<'a> {
         counts[source] - counts[destination]
     }
 
-    /// The number of replicas of `topic` on each broker, by the broker's index. Counts them on first use.
+    /// The number of replicas of `topic` on each broker, by the broker's index. Counts them on
+    /// first use.
     fn replica_counts_of(&mut self, topic: &TopicImage) -> &mut Vec<i64> {
         let brokers = &self.brokers;
         self.topic_replica_counts
@@ -407,9 +420,11 @@ impl<'a> ClusterModel<'a> {
             })
     }
 
-    /// Plans that `partition` loses its replica on the broker `source`, gains one on `destination`, or both, and updates the loads. All are indexes into the model.
+    /// Plans that `partition` loses its replica on the broker `source`, gains one on `destination`,
+    /// or both, and updates the loads. All are indexes into the model.
     ///
-    /// The new replica takes the position of the old one in the replica list, which is the order of preferred leaders. A replica's weight is its size in bytes, or 0 if it is small.
+    /// The new replica takes the position of the old one in the replica list, which is the order of
+    /// preferred leaders. A replica's weight is its size in bytes, or 0 if it is small.
     pub fn plan_move(
         &mut self,
         partition: usize,
@@ -458,7 +473,8 @@ impl<'a> ClusterModel<'a> {
         planned_move.directories.extend(added_node.zip(directory));
     }
 
-    /// Returns the planned move of `partition`, an index into the model. If there is none, adds one whose target is still its `origin`.
+    /// Returns the planned move of `partition`, an index into the model. If there is none, adds one
+    /// whose target is still its `origin`.
     pub fn get_or_add_move(
         &mut self,
         partition: usize,

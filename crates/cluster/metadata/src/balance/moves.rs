@@ -8,7 +8,8 @@ use crate::placement_control::Move;
 /// A node copies this many small replicas at a time.
 const COPY_COST_MAX: usize = 32;
 
-/// A large replica counts as this many small ones. More copies at once would only make each of them slower.
+/// A large replica counts as this many small ones. More copies at once would only make each of them
+/// slower.
 const LARGE_REPLICA_COST: usize = 8;
 
 /// The size from which a replica is large.
@@ -21,7 +22,8 @@ pub struct Plan {
     pub moves: Vec<Move>,
     /// The moves that are under way. Their reasons are not known.
     pub running: Vec<RunningMove>,
-    /// The number of partitions that have to move and cannot: they have no leader, or no node has room.
+    /// The number of partitions that have to move and cannot: they have no leader, or no node has
+    /// room.
     pub blocked: usize,
     /// Whether the nodes are not evened out for now, because one is down or has not answered.
     pub waits_for_node: bool,
@@ -43,7 +45,9 @@ pub struct RunningMove {
 }
 
 impl Plan {
-    /// The planned reassignments that may begin now, so that each broker copies only a few replicas at a time. Each running or chosen copy adds a cost to its destination, and a large replica costs more.
+    /// The planned reassignments that may begin now, so that each broker copies only a few replicas
+    /// at a time. Each running or chosen copy adds a cost to its destination, and a large replica
+    /// costs more.
     #[must_use]
     pub fn next_moves(&self) -> Vec<Move> {
         let cost = |bytes: u64| {

@@ -1,4 +1,5 @@
-//! The moves that must happen: away from nodes that leave, stay dead or fill up, and to another number of replicas.
+//! The moves that must happen: away from nodes that leave, stay dead or fill up, and to another
+//! number of replicas.
 
 use std::cmp::Reverse;
 
@@ -6,7 +7,8 @@ use super::model::{ClusterModel, SizedPartition};
 use crate::ids::NodeId;
 use crate::placement_control::{MoveReason, PlacementMode, ServiceState};
 
-/// Plans to cancel the running reassignments that cannot finish, because a new replica's broker is gone, leaving or out of disk. The next plan finds another broker.
+/// Plans to cancel the running reassignments that cannot finish, because a new replica's broker is
+/// gone, leaving or out of disk. The next plan finds another broker.
 ///
 /// Also cancels a change of the replication factor that an operator has reverted.
 pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
@@ -55,7 +57,8 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
                 .iter()
                 .find(|node| !reassignment.target.contains(node))
         {
-            // All live targets are in sync, but one target's broker is gone. An in-sync replica that was to be dropped stays in its place.
+            // All live targets are in sync, but one target's broker is gone. An in-sync replica
+            // that was to be dropped stays in its place.
             let swap = |node: &NodeId| {
                 if node == lost_replica {
                     *substitute
@@ -70,7 +73,8 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
     }
 }
 
-/// Why the replica of `partition` must leave `broker`, or `None` if it may stay. Both are indexes into the model.
+/// Why the replica of `partition` must leave `broker`, or `None` if it may stay. Both are indexes
+/// into the model.
 fn eviction_reason(
     model: &ClusterModel<'_>,
     partition: usize,
@@ -88,9 +92,11 @@ fn eviction_reason(
     }
 }
 
-/// The best broker for a new replica of `partition`, as an index into the model. The replica replaces the one on `source`, or is an additional one if that is `None`.
+/// The best broker for a new replica of `partition`, as an index into the model. The replica
+/// replaces the one on `source`, or is an additional one if that is `None`.
 ///
-/// Brokers rank by fewest replicas in their rack, then by disk headroom, then by not being drained, then by load.
+/// Brokers rank by fewest replicas in their rack, then by disk headroom, then by not being drained,
+/// then by load.
 fn best_destination(
     model: &ClusterModel<'_>,
     partition: usize,
@@ -106,7 +112,8 @@ fn best_destination(
                 partition,
                 model.disk_for_new_replica(partition, destination)?,
             );
-            // Bytes decide only for a large replica. A broker's weight is the bytes of its large replicas.
+            // Bytes decide only for a large replica. A broker's weight is the bytes of its large
+            // replicas.
             let load = (
                 if is_large { broker.weight } else { 0 },
                 broker.replica_count,
@@ -132,7 +139,9 @@ fn replica_brokers(model: &ClusterModel<'_>, partition: usize) -> Vec<usize> {
         .collect()
 }
 
-/// Plans the moves that give partitions the replication factor that an operator has set, and that replace replicas on leaving or dead brokers. Counts the partitions that cannot move in `plan.blocked`.
+/// Plans the moves that give partitions the replication factor that an operator has set, and that
+/// replace replicas on leaving or dead brokers. Counts the partitions that cannot move in
+/// `plan.blocked`.
 pub(super) fn replace_and_resize(model: &mut ClusterModel<'_>) {
     let has_evictions = model
         .brokers
@@ -170,7 +179,8 @@ pub(super) fn replace_and_resize(model: &mut ClusterModel<'_>) {
     }
 }
 
-/// Plans to drop or add replicas until `partition` (an index into the model) has `replication_factor` of them. Returns whether it reaches that number.
+/// Plans to drop or add replicas until `partition` (an index into the model) has
+/// `replication_factor` of them. Returns whether it reaches that number.
 fn change_replication_factor(
     model: &mut ClusterModel<'_>,
     partition: usize,
@@ -184,7 +194,8 @@ fn change_replication_factor(
             ..
         } = model.partitions[partition];
         let is_large = model.weight(partition) > 0;
-        // Drop first a replica that is out of sync, then a damaged one, one that must leave anyway, one in a shared rack, one on a loaded broker.
+        // Drop first a replica that is out of sync, then a damaged one, one that must leave anyway,
+        // one in a shared rack, one on a loaded broker.
         let worst = replica_brokers(model, partition)
             .into_iter()
             .max_by_key(|&source| {
@@ -213,7 +224,8 @@ fn change_replication_factor(
     true
 }
 
-/// Plans a new broker for each replica of `partition` (an index into the model) whose broker is leaving or dead. Returns whether all of them can leave.
+/// Plans a new broker for each replica of `partition` (an index into the model) whose broker is
+/// leaving or dead. Returns whether all of them can leave.
 fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> bool {
     let mut is_done = true;
     for source in replica_brokers(model, partition) {
@@ -224,7 +236,8 @@ fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> b
             Some(destination) => {
                 model.plan_move(partition, Some(source), Some(destination), reason);
             }
-            // A leaving broker needs no replacement if all remaining brokers have the partition in sync.
+            // A leaving broker needs no replacement if all remaining brokers have the partition in
+            // sync.
             None => {
                 is_done &=
                     reason == MoveReason::Removal && is_in_sync_on_all_staying(model, partition);
@@ -234,7 +247,8 @@ fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> b
     is_done
 }
 
-/// Whether every node that stays has the partition in sync, so that a node may leave with its replica.
+/// Whether every node that stays has the partition in sync, so that a node may leave with its
+/// replica.
 fn is_in_sync_on_all_staying(model: &ClusterModel<'_>, partition: usize) -> bool {
     let mut remaining_brokers = model
         .brokers
@@ -243,7 +257,8 @@ fn is_in_sync_on_all_staying(model: &ClusterModel<'_>, partition: usize) -> bool
     remaining_brokers.all(|broker| model.partitions[partition].image.isr.contains(&broker.id))
 }
 
-/// Plans to move the largest replicas off disks that are nearly full or unwritable, to disks with free space. Brokers and partitions are indexes into the balancer's model.
+/// Plans to move the largest replicas off disks that are nearly full or unwritable, to disks with
+/// free space. Brokers and partitions are indexes into the balancer's model.
 pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
     let image = model.image;
     for source in 0..model.brokers.len() {
@@ -303,7 +318,9 @@ pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
     }
 }
 
-/// Plans to move the replica of `partition` from the broker `source` to a disk with headroom, without putting the partition on fewer racks. Both are indexes into the model. Returns whether there is such a disk.
+/// Plans to move the replica of `partition` from the broker `source` to a disk with headroom,
+/// without putting the partition on fewer racks. Both are indexes into the model. Returns whether
+/// there is such a disk.
 fn move_to_free_disk(model: &mut ClusterModel<'_>, partition: usize, source: usize) -> bool {
     let is_better = |destination: &usize| {
         model

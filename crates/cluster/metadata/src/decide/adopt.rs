@@ -12,7 +12,9 @@ use crate::operation::AdoptedTopic;
 use crate::record::MetadataRecord;
 use crate::topic_name::{check_topic_name, find_colliding_topic};
 
-/// Takes over the `topics` of another cluster with their ids, with `node` as their only replica. Raises the next producer id to at least `next_producer_id`, so that the other cluster's ids are not handed out again.
+/// Takes over the `topics` of another cluster with their ids, with `node` as their only replica.
+/// Raises the next producer id to at least `next_producer_id`, so that the other cluster's ids are
+/// not handed out again.
 pub(super) fn adopt_topics(
     draft: &mut PendingChanges,
     node: NodeId,
@@ -29,7 +31,8 @@ pub(super) fn adopt_topics(
     })
 }
 
-/// The records that create one topic taken over from another cluster. It keeps its id and its leader epochs, and `node` is the only replica.
+/// The records that create one topic taken over from another cluster. It keeps its id and its
+/// leader epochs, and `node` is the only replica.
 fn adopted_topic_records(
     image: &Image,
     node: NodeId,

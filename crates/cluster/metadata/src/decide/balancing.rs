@@ -11,7 +11,8 @@ pub(super) fn set_balancer_state(image: &Image, state: BalancerState) -> Vec<Met
     Vec::from_iter((state != image.balancer_state()).then_some(MetadataRecord::Balancing(state)))
 }
 
-/// The record that starts a rebalance of replicas. An automatic rebalance does not start while `balance.enable` is off, and does not replace a running one.
+/// The record that starts a rebalance of replicas. An automatic rebalance does not start while
+/// `balance.enable` is off, and does not replace a running one.
 pub(super) fn start_rebalance(
     DecisionContext { image, defaults }: DecisionContext<'_>,
     trigger: RebalanceTrigger,

@@ -29,9 +29,13 @@ pub(super) struct Registration<'a> {
     pub(super) fenced: bool,
 }
 
-/// Registers a broker process, and returns its broker epoch. A process that registers again without changes keeps its epoch.
+/// Registers a broker process, and returns its broker epoch. A process that registers again without
+/// changes keeps its epoch.
 ///
-/// A new process takes over the node id. If the registered process is not fenced, it may still run elsewhere. So the new one must list only log directories of its predecessor, whose file locks it holds. A single-node cluster registers unfenced and skips this check, because it holds the lock on the metadata.
+/// A new process takes over the node id. If the registered process is not fenced, it may still run
+/// elsewhere. So the new one must list only log directories of its predecessor, whose file locks it
+/// holds. A single-node cluster registers unfenced and skips this check, because it holds the lock
+/// on the metadata.
 ///
 /// A broker's first log directory holds every replica without a recorded directory.
 pub(super) fn register(
@@ -136,7 +140,8 @@ pub(super) fn register(
     Ok((records, epoch))
 }
 
-/// Fails unless the registration names the broker epoch that it replaces. So a delayed registration of an earlier process cannot replace a newer one.
+/// Fails unless the registration names the broker epoch that it replaces. So a delayed registration
+/// of an earlier process cannot replace a newer one.
 fn check_previous_epoch(
     registration: &Registration<'_>,
     current: &BrokerImage,
@@ -153,9 +158,11 @@ fn check_previous_epoch(
     })
 }
 
-/// Whether a process with `new_directories` must be the successor of the one with `old_directories`: it lists no log directory that the earlier one did not list.
+/// Whether a process with `new_directories` must be the successor of the one with
+/// `old_directories`: it lists no log directory that the earlier one did not list.
 ///
-/// Missing directories are listed too, so one common directory proves nothing. But a process that runs elsewhere has a directory of its own.
+/// Missing directories are listed too, so one common directory proves nothing. But a process that
+/// runs elsewhere has a directory of its own.
 fn is_successor(old_directories: &[Directory], new_directories: &[Directory]) -> bool {
     let is_known = |new: &Directory| old_directories.iter().any(|old| old.id == new.id);
     !new_directories.is_empty() && new_directories.iter().all(is_known)
@@ -175,7 +182,8 @@ pub(super) fn end_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
     }
 }
 
-/// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node epoch, the period in which the other nodes accept its writes.
+/// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node
+/// epoch, the period in which the other nodes accept its writes.
 pub(super) fn fence(view: DecisionContext<'_>, node: NodeId, epoch: i64) -> Decision<()> {
     let (mut records, ()) = fence_for_shutdown(view, node, epoch)?;
     // No records means that the broker was fenced already.
@@ -185,7 +193,8 @@ pub(super) fn fence(view: DecisionContext<'_>, node: NodeId, epoch: i64) -> Deci
     Ok((records, ()))
 }
 
-/// Fences a broker for a controlled shutdown, and takes its leaderships and its ISR memberships away. Does nothing if it is fenced already.
+/// Fences a broker for a controlled shutdown, and takes its leaderships and its ISR memberships
+/// away. Does nothing if it is fenced already.
 pub(super) fn fence_for_shutdown(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
@@ -209,7 +218,8 @@ pub(super) fn unfence(
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
-    // The other nodes accept a node's writes only during its node epoch, and fencing may have ended that.
+    // The other nodes accept a node's writes only during its node epoch, and fencing may have ended
+    // that.
     if image.node_epoch(node).has_ended() {
         records.push(begin_node_epoch(image, node));
     }
@@ -217,9 +227,11 @@ pub(super) fn unfence(
     Ok((records, ()))
 }
 
-/// Removes a broker from the cluster. Takes its leaderships and ISR memberships away, and ends its node epoch, so that other nodes reject its writes.
+/// Removes a broker from the cluster. Takes its leaderships and ISR memberships away, and ends its
+/// node epoch, so that other nodes reject its writes.
 ///
-/// A cluster-wide setting that only this broker had becomes the default for all. A rebalance starts if the balancer has ever been activated.
+/// A cluster-wide setting that only this broker had becomes the default for all. A rebalance starts
+/// if the balancer has ever been activated.
 pub(super) fn unregister(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
@@ -243,9 +255,12 @@ pub(super) fn unregister(
     Ok((records, ()))
 }
 
-/// Handles a restarted broker's report that it may have lost records. Fences its previous process, and takes the affected replicas out of the ISRs and the eligible leader replicas (ELR).
+/// Handles a restarted broker's report that it may have lost records. Fences its previous process,
+/// and takes the affected replicas out of the ISRs and the eligible leader replicas (ELR).
 ///
-/// After a crash, only a topic with relaxed durability is expected to lack records, because it acknowledges them before it syncs. `is_injected` is false outside tests, which use it to plant bugs.
+/// After a crash, only a topic with relaxed durability is expected to lack records, because it
+/// acknowledges them before it syncs. `is_injected` is false outside tests, which use it to plant
+/// bugs.
 pub(super) fn report_loss(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,

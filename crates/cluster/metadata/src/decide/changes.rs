@@ -1,10 +1,12 @@
 //! Turns a change of a partition into records, and maintains its eligible replicas (KIP-966).
 //!
-//! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything. The leader does not
-//! rely on its own settings for that: it commits nothing while the metadata names an eligible replica. So every member
-//! of the ISR and every eligible replica holds all committed records.
+//! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything.
+//! The leader does not rely on its own settings for that: it commits nothing while the metadata
+//! names an eligible replica. So every member of the ISR and every eligible replica holds all
+//! committed records.
 //!
-//! Every change also passes the leadership from a replica that is demoted, drained or unable to write to one that is in sync.
+//! Every change also passes the leadership from a replica that is demoted, drained or unable to
+//! write to one that is in sync.
 
 use records::LeaderEpoch;
 
@@ -25,9 +27,12 @@ pub(super) struct DecisionContext<'a> {
 }
 
 impl DecisionContext<'_> {
-    /// The records that give a partition the state `next` in a new partition epoch; empty if nothing differs.
+    /// The records that give a partition the state `next` in a new partition epoch; empty if
+    /// nothing differs.
     ///
-    /// Also moves the leadership away from a slow, drained or damaged replica, and recomputes the eligible leader replicas (ELR). `lost_replica` has lost records, so it is left out of the ELR.
+    /// Also moves the leadership away from a slow, drained or damaged replica, and recomputes the
+    /// eligible leader replicas (ELR). `lost_replica` has lost records, so it is left out of the
+    /// ELR.
     pub(super) fn change_partition(
         self,
         topic: &TopicImage,
@@ -44,7 +49,8 @@ impl DecisionContext<'_> {
 
         next.election_state.eligible =
             self.eligible_replicas(topic, partition_index, before, &next, lost_replica);
-        // After a crash, the next election compares the replicas' logs. That is no longer needed once there is a leader and the ELR is empty.
+        // After a crash, the next election compares the replicas' logs. That is no longer needed
+        // once there is a leader and the ELR is empty.
         next.election_state.needs_log_comparison &=
             next.leader.is_none() || !next.election_state.eligible.is_empty();
         // An unclean election may have lost records.
@@ -73,7 +79,8 @@ impl DecisionContext<'_> {
         .collect()
     }
 
-    /// Why the replica of a partition on `node` should not lead, if there is a reason: the worse of damage to the replica and the state of its node.
+    /// Why the replica of a partition on `node` should not lead, if there is a reason: the worse of
+    /// damage to the replica and the state of its node.
     pub(super) fn leader_penalty(
         self,
         (topic, partition_index): (&TopicImage, i32),
@@ -90,7 +97,8 @@ impl DecisionContext<'_> {
         )
     }
 
-    /// The in-sync replica that takes over from a leader which is slow, drained, damaged or unable to write. `None` if the leader is fit, or no replica is fitter.
+    /// The in-sync replica that takes over from a leader which is slow, drained, damaged or unable
+    /// to write. `None` if the leader is fit, or no replica is fitter.
     ///
     /// The new leader must be in the ISR both `before` the change and after it, in `partition`.
     fn fitter_leader(
@@ -113,7 +121,8 @@ impl DecisionContext<'_> {
         (self.leader_penalty(topic_partition, best) < current_penalty).then_some(best)
     }
 
-    /// The records that move the leadership away from `node` wherever another in-sync replica is fitter to lead.
+    /// The records that move the leadership away from `node` wherever another in-sync replica is
+    /// fitter to lead.
     pub(super) fn move_leaders_from(self, node: NodeId) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
@@ -133,9 +142,11 @@ impl DecisionContext<'_> {
         records
     }
 
-    /// The eligible leader replicas (KIP-966) of a partition that changes from `before` to `next`: those that had all committed records and are outside the new ISR, except `lost_replica`.
+    /// The eligible leader replicas (KIP-966) of a partition that changes from `before` to `next`:
+    /// those that had all committed records and are outside the new ISR, except `lost_replica`.
     ///
-    /// Empty after an unclean election, and if the new ISR is large enough to commit records without them. `is_injected` is false outside tests, which use it to plant bugs.
+    /// Empty after an unclean election, and if the new ISR is large enough to commit records
+    /// without them. `is_injected` is false outside tests, which use it to plant bugs.
     fn eligible_replicas(
         self,
         topic: &TopicImage,
@@ -145,7 +156,8 @@ impl DecisionContext<'_> {
         lost_replica: Option<NodeId>,
     ) -> NodeList {
         let is_unclean = next.election_state.unclean_epoch != before.election_state.unclean_epoch;
-        // If the election compared the logs, the other ISR and ELR members still have all committed records.
+        // If the election compared the logs, the other ISR and ELR members still have all committed
+        // records.
         let were_logs_compared =
             next.election_state.log_comparison_epoch == next.election_state.unclean_epoch;
         if is_unclean && !were_logs_compared {
@@ -170,13 +182,15 @@ impl DecisionContext<'_> {
         outside_isr
     }
 
-    /// The records that clear the eligible leader replicas (ELR) of partitions whose ISR is large enough since `min.insync.replicas` was lowered.
+    /// The records that clear the eligible leader replicas (ELR) of partitions whose ISR is large
+    /// enough since `min.insync.replicas` was lowered.
     pub(super) fn recompute_eligible_replicas(self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 if !partition.election_state.eligible.is_empty() {
-                    // `change_partition` recomputes the ELR, and returns no record if it is unchanged.
+                    // `change_partition` recomputes the ELR, and returns no record if it is
+                    // unchanged.
                     records.extend(self.change_partition(
                         topic,
                         partition_index,

@@ -17,7 +17,8 @@ use crate::record::MetadataRecord;
 
 type Overrides = BTreeMap<String, String>;
 
-/// Whether one more group may have config overrides. All groups under the name prefix of one ACL count against a common part of the limit.
+/// Whether one more group may have config overrides. All groups under the name prefix of one ACL
+/// count against a common part of the limit.
 fn is_within_group_limit(image: &Image, id: &str) -> bool {
     share::fits_user_limit(
         (image.configured_groups().count(), CONFIGURED_GROUPS_MAX),
@@ -37,7 +38,8 @@ fn is_within_group_limit(image: &Image, id: &str) -> bool {
     )
 }
 
-/// Handles `AlterConfigs` for one resource. Returns the records, and the config overrides that result. An internal topic keeps its fixed settings.
+/// Handles `AlterConfigs` for one resource. Returns the records, and the config overrides that
+/// result. An internal topic keeps its fixed settings.
 pub(super) fn alter_config(
     image: &Image,
     alteration: &ConfigAlteration,
@@ -123,7 +125,8 @@ pub(super) fn alter_config(
     ))
 }
 
-/// Rejects topic configs that would lose delayed records. `delivery.delay` holds records back until they are due. So it cannot be switched off, nor be used on an internal or compacted topic.
+/// Rejects topic configs that would lose delayed records. `delivery.delay` holds records back until
+/// they are due. So it cannot be switched off, nor be used on an internal or compacted topic.
 ///
 /// The controller checks this, because the requesting node's image may be behind.
 pub(super) fn check_delivery_delay(

@@ -1,7 +1,8 @@
 //! The settings of topics that the controller reads.
 //!
-//! A value comes from the topic, else from the settings that all nodes share. Until the cluster has those, it comes from a
-//! change at run time, else from the start settings of the node that decides.
+//! A value comes from the topic, else from the settings that all nodes share. Until the cluster has
+//! those, it comes from a change at run time, else from the start settings of the node that
+//! decides.
 
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -36,7 +37,8 @@ impl ControllerDefaults {
         self.min_isr_for_replica_count(image, topic, topic.replication_factor(partition_index))
     }
 
-    /// How many replicas must be in sync for a leader to commit records, if its partition has this many `replicas`.
+    /// How many replicas must be in sync for a leader to commit records, if its partition has this
+    /// many `replicas`.
     #[must_use]
     pub fn min_isr_for_replica_count(
         &self,
@@ -51,7 +53,8 @@ impl ControllerDefaults {
             .unwrap_or_else(|| ControllerDefaults::default_min_isr(replicas))
     }
 
-    /// Whether `balance.enable` is on, so that the cluster moves replicas without an operator's request.
+    /// Whether `balance.enable` is on, so that the cluster moves replicas without an operator's
+    /// request.
     #[must_use]
     pub fn is_balancing_enabled(&self, image: &Image) -> bool {
         let override_of = |resource| image.config(&resource)?.get("balance.enable");
@@ -73,7 +76,8 @@ impl ControllerDefaults {
     }
 }
 
-/// Whether `node` acknowledges a topic's records before they are on its disk. `default` is the node's static setting, which applies if the metadata has no value.
+/// Whether `node` acknowledges a topic's records before they are on its disk. `default` is the
+/// node's static setting, which applies if the metadata has no value.
 pub(super) fn has_relaxed_durability(
     image: &Image,
     topic: &TopicImage,
@@ -85,7 +89,8 @@ pub(super) fn has_relaxed_durability(
 }
 
 impl Image {
-    /// Whether `node` syncs some topic only after it has acknowledged. `default` is the node's start setting.
+    /// Whether `node` syncs some topic only after it has acknowledged. `default` is the node's
+    /// start setting.
     #[must_use]
     pub fn has_relaxed_topic(&self, node: NodeId, default: bool) -> bool {
         self.topics()
@@ -93,7 +98,9 @@ impl Image {
     }
 }
 
-/// Looks up a config of `topic` in the metadata: in the topic's overrides, the cluster-wide settings that all brokers agreed on, the overrides of `node`, then the cluster's defaults. The config may have one key for topics and another for brokers.
+/// Looks up a config of `topic` in the metadata: in the topic's overrides, the cluster-wide
+/// settings that all brokers agreed on, the overrides of `node`, then the cluster's defaults. The
+/// config may have one key for topics and another for brokers.
 fn topic_setting<'a>(
     image: &'a Image,
     topic: &TopicImage,

@@ -1,7 +1,7 @@
 //! Takes the followers of demoted nodes out of the in-sync sets that can spare them.
 //!
-//! A leader takes such a follower back only if it needs it. That condition is looser than the one here, so the two do not undo
-//! each other.
+//! A leader takes such a follower back only if it needs it. That condition is looser than the one
+//! here, so the two do not undo each other.
 
 use super::changes::DecisionContext;
 use crate::ids::NodeId;
@@ -10,7 +10,8 @@ use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::IN_SYNC_WITHOUT_DEMOTED_MIN;
 use crate::record::MetadataRecord;
 
-/// Returns the records that take demoted (persistently slow) brokers out of the ISRs, wherever a partition can do without them.
+/// Returns the records that take demoted (persistently slow) brokers out of the ISRs, wherever a
+/// partition can do without them.
 pub(super) fn shrink_in_sync_sets(view: DecisionContext<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     let demoted = view.image.demotions.keys().copied();
@@ -32,7 +33,9 @@ pub(super) fn shrink_in_sync_sets(view: DecisionContext<'_>) -> Vec<MetadataReco
     records
 }
 
-/// The partition with the followers on the slow `excluded_nodes` removed from its ISR. `None` if its ISR has no such member, it is being reassigned, or it has too few healthy members to spare them.
+/// The partition with the followers on the slow `excluded_nodes` removed from its ISR. `None` if
+/// its ISR has no such member, it is being reassigned, or it has too few healthy members to spare
+/// them.
 fn without_demoted(
     excluded_nodes: &[NodeId],
     view: DecisionContext<'_>,

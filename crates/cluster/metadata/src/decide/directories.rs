@@ -1,7 +1,8 @@
-//! Gives each new replica a log directory: the working one of its node that has the fewest partitions.
+//! Gives each new replica a log directory: the working one of its node that has the fewest
+//! partitions.
 //!
-//! The choice is part of the entry that adds the replica, so its directory is never unknown. A node with one directory needs no
-//! record.
+//! The choice is part of the entry that adds the replica, so its directory is never unknown. A node
+//! with one directory needs no record.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,9 @@ use crate::image::Image;
 use crate::operation::DirectoryLoads;
 use crate::record::MetadataRecord;
 
-/// Assigns each replica that `records` add to the log directory with the fewest partitions, and appends the assignments to `records`. `requester_loads` has the partition counts that the requesting node reports for its own directories.
+/// Assigns each replica that `records` add to the log directory with the fewest partitions, and
+/// appends the assignments to `records`. `requester_loads` has the partition counts that the
+/// requesting node reports for its own directories.
 pub(super) fn assign_directories(
     image: &Image,
     records: &mut Vec<MetadataRecord>,
@@ -74,7 +77,8 @@ pub(super) fn assign_directories(
     records.extend(assignments);
 }
 
-/// The writable log directories of a node, each with its number of partitions. Empty if the node has only one, so that there is no choice.
+/// The writable log directories of a node, each with its number of partitions. Empty if the node
+/// has only one, so that there is no choice.
 fn directory_loads(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
     let directories = image.directories(node);
     if directories.len() < 2 {

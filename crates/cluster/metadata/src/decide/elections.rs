@@ -1,5 +1,5 @@
-//! Elections on request: Kafka's `ElectLeaders`, unclean elections of the longest log, and the end of a leader that
-//! lacks committed records.
+//! Elections on request: Kafka's `ElectLeaders`, unclean elections of the longest log, and the end
+//! of a leader that lacks committed records.
 
 use records::{LeaderEpoch, Offset};
 
@@ -25,7 +25,8 @@ pub(super) enum ElectionType {
     Unclean,
 }
 
-/// Handles `ElectLeaders`. `None` stands for all partitions, and then the results leave out those that needed no election.
+/// Handles `ElectLeaders`. `None` stands for all partitions, and then the results leave out those
+/// that needed no election.
 pub(super) fn elect_leaders(
     draft: &mut PendingChanges,
     partitions: Option<&[(TopicId, i32)]>,
@@ -66,7 +67,9 @@ pub(super) fn elect_leaders(
 
 /// Handles `ElectLeaders` for one partition.
 ///
-/// A preferred election needs the first replica to be alive and in sync. That replica must not be slow, drained or damaged, unless the leader is too. An unclean election here loses nothing: it elects only a live ISR or ELR member.
+/// A preferred election needs the first replica to be alive and in sync. That replica must not be
+/// slow, drained or damaged, unless the leader is too. An unclean election here loses nothing: it
+/// elects only a live ISR or ELR member.
 fn elect_partition_leader(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     topic: TopicId,
@@ -106,7 +109,8 @@ fn elect_partition_leader(
     Ok(view.change_partition(topic, partition_index, next, None))
 }
 
-/// Gives leaderless partitions the leaders that were chosen by comparing the logs of their replicas. Returns one result for each.
+/// Gives leaderless partitions the leaders that were chosen by comparing the logs of their
+/// replicas. Returns one result for each.
 pub(super) fn force_leaders(
     draft: &mut PendingChanges,
     choices: &[ForcedLeader],
@@ -122,7 +126,9 @@ pub(super) fn force_leaders(
         .collect()
 }
 
-/// Makes the chosen replica the leader and only ISR member of a leaderless partition, and records whether committed records may be lost. If the brokers of all replicas were removed, another broker starts with an empty log.
+/// Makes the chosen replica the leader and only ISR member of a leaderless partition, and records
+/// whether committed records may be lost. If the brokers of all replicas were removed, another
+/// broker starts with an empty log.
 fn force_leader(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     choice: &ForcedLeader,
@@ -187,7 +193,8 @@ fn force_leader(
             next.election_state = next
                 .election_state
                 .after_unclean_election(next.leader_epoch, Offset(choice.log_end));
-            // A crashed replica goes on without a second one. It lacks records only if its disk was rolled back.
+            // A crashed replica goes on without a second one. It lacks records only if its disk was
+            // rolled back.
             if partition.awaits_log_comparison()
                 && partition.isr_and_elr().any(|node| node == leader)
             {
@@ -200,7 +207,8 @@ fn force_leader(
     Ok(records)
 }
 
-/// Deposes a leader that lacks committed records, as the replica on `reporter` has found: a follower has them, or the leader itself cannot open its log.
+/// Deposes a leader that lacks committed records, as the replica on `reporter` has found: a
+/// follower has them, or the leader itself cannot open its log.
 ///
 /// Another ISR or ELR member takes over. If there is none, the partition waits for an operator.
 pub(super) fn depose_leader(
@@ -241,7 +249,8 @@ pub(super) fn bump_leader_epoch(
     Ok(view.change_partition(topic, target.partition, next, None))
 }
 
-/// Finds the partition that `target` names. Fails if its leader epoch is no longer the one in `target`.
+/// Finds the partition that `target` names. Fails if its leader epoch is no longer the one in
+/// `target`.
 pub(super) fn find_partition_at_epoch(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,

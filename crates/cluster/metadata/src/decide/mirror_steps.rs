@@ -14,10 +14,11 @@ use crate::mirrors::{
 use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 
-/// How far the leader epoch here stays above the source's. That many elections at the source need no new epoch here.
+/// How far the leader epoch here stays above the source's. That many elections at the source need
+/// no new epoch here.
 const EPOCHS_AHEAD: i32 = 100;
-/// How far a seal raises the leader epoch. That many elections at the source, after its last contact, cannot reach the epochs of
-/// this cluster's own batches.
+/// How far a seal raises the leader epoch. That many elections at the source, after its last
+/// contact, cannot reach the epochs of this cluster's own batches.
 const EPOCHS_AFTER_SEAL: i32 = 5_000;
 
 /// The record that sets the mirror state of a partition, or clears it with `None`.
@@ -41,7 +42,8 @@ pub(super) fn phase_record(
     mirror_state_record(target, Some(MirroredPartition { phase, ..*current }))
 }
 
-/// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster. The mirror's promotion raises the epoch further, so this fails if that would overflow.
+/// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster.
+/// The mirror's promotion raises the epoch further, so this fails if that would overflow.
 pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, ControllerError> {
     let epoch = source_epoch.max(0).saturating_add(EPOCHS_AHEAD);
     match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).first_of_next_era() {
@@ -74,7 +76,8 @@ fn raise_leader_epoch(
     )
 }
 
-/// The records that mark a new partition as a mirror of a partition in another cluster, and raise its leader epoch above that of the source.
+/// The records that mark a new partition as a mirror of a partition in another cluster, and raise
+/// its leader epoch above that of the source.
 pub(super) fn start_mirroring(
     view: DecisionContext<'_>,
     topic_id: TopicId,
@@ -113,9 +116,12 @@ pub(super) fn start_mirroring(
     .collect()
 }
 
-/// The records for one step that the leader of a mirrored partition reports: its next phase, and a new leader epoch where the step needs one. A step that does not fit the current phase changes nothing.
+/// The records for one step that the leader of a mirrored partition reports: its next phase, and a
+/// new leader epoch where the step needs one. A step that does not fit the current phase changes
+/// nothing.
 ///
-/// To *seal* a partition is to stop copying and fix where the copied records end, before a promotion opens it for writes.
+/// To *seal* a partition is to stop copying and fix where the copied records end, before a
+/// promotion opens it for writes.
 pub(super) fn apply_step(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
@@ -226,9 +232,12 @@ pub(super) fn apply_step(
         .collect())
 }
 
-/// The records that reverse a mirror. Another cluster has promoted its copy of a local topic, and the local topic now follows that copy. Each partition first truncates the records past `seal.end`, where the copying ended.
+/// The records that reverse a mirror. Another cluster has promoted its copy of a local topic, and
+/// the local topic now follows that copy. Each partition first truncates the records past
+/// `seal.end`, where the copying ended.
 ///
-/// As after an unclean election, each leader becomes the only replica in sync, so that the followers truncate too.
+/// As after an unclean election, each leader becomes the only replica in sync, so that the
+/// followers truncate too.
 pub(super) fn reverse_topic(
     view: DecisionContext<'_>,
     name: &str,

@@ -21,7 +21,8 @@ use crate::mirrors::{
 use crate::operation::NewPartitions;
 use crate::record::MetadataRecord;
 
-/// Decides an operation on the mirrors that copy topics from other clusters, and appends its records to `draft`.
+/// Decides an operation on the mirrors that copy topics from other clusters, and appends its
+/// records to `draft`.
 pub(super) fn decide_mirror_operation(
     draft: &mut PendingChanges,
     operation: &MirrorOperation,
@@ -29,7 +30,8 @@ pub(super) fn decide_mirror_operation(
 ) -> Result<(), ControllerError> {
     match operation {
         MirrorOperation::Steps(steps) => {
-            // Each step moves one mirrored partition to its next phase. A rejected step is skipped, and does not fail the others.
+            // Each step moves one mirrored partition to its next phase. A rejected step is skipped,
+            // and does not fail the others.
             draft.decide_each_in_context(steps, |view, (target, step)| {
                 mirror_steps::apply_step(view, *target, step).map(|records| (records, ()))
             });
@@ -71,9 +73,11 @@ fn mirror_record(name: &str, mirror: Mirror) -> MetadataRecord {
     }
 }
 
-/// The records for a request about the mirror `name`, which copies topics from another cluster. New topics and partitions are decided by `adopt_topic` instead.
+/// The records for a request about the mirror `name`, which copies topics from another cluster. New
+/// topics and partitions are decided by `adopt_topic` instead.
 ///
-/// A promotion first seals all partitions, which stops their copying, and then opens them for writes.
+/// A promotion first seals all partitions, which stops their copying, and then opens them for
+/// writes.
 fn change_mirror(
     view: DecisionContext<'_>,
     name: &str,
@@ -190,7 +194,8 @@ fn change_mirror(
     })
 }
 
-/// The records that create a mirror, and that turn each local topic in `reversals` into a follower of its promoted copy.
+/// The records that create a mirror, and that turn each local topic in `reversals` into a follower
+/// of its promoted copy.
 fn create_mirror(
     view: DecisionContext<'_>,
     name: &str,
@@ -221,9 +226,11 @@ fn create_mirror(
     Ok(records)
 }
 
-/// Rejects a mirror if another unpromoted one also copies schemas, or also copies the ACLs of the same source cluster. `choice` is what a mirror copies.
+/// Rejects a mirror if another unpromoted one also copies schemas, or also copies the ACLs of the
+/// same source cluster. `choice` is what a mirror copies.
 ///
-/// With two such mirrors, promoting one would make the other's schema subjects writable. It would also keep ACLs that the source revokes later.
+/// With two such mirrors, promoting one would make the other's schema subjects writable. It would
+/// also keep ACLs that the source revokes later.
 fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), ControllerError> {
     let overlaps = |existing: &Mirror| {
         (mirror.choice.schemas && existing.choice.schemas)
@@ -241,7 +248,8 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Co
     }
 }
 
-/// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them is still read-only, because it has not been promoted.
+/// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them
+/// is still read-only, because it has not been promoted.
 fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_mirror(image, name)?;
     if image
@@ -273,14 +281,17 @@ fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Contr
         .collect())
 }
 
-/// The records that make the ACLs copied by mirror `name` equal to `source_acls`, narrowed to the mirrored topics. The mirror owns only the ACLs that it added, so it never removes one that existed here before.
+/// The records that make the ACLs copied by mirror `name` equal to `source_acls`, narrowed to the
+/// mirrored topics. The mirror owns only the ACLs that it added, so it never removes one that
+/// existed here before.
 fn copy_acls(
     image: &Image,
     name: &str,
     source_acls: &BTreeSet<Acl>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_unpromoted_mirror(image, name)?;
-    // Keep the ACLs off local topics, which may have been created since the mirror read the ACLs. The closure names no further ACL as too wide.
+    // Keep the ACLs off local topics, which may have been created since the mirror read the ACLs.
+    // The closure names no further ACL as too wide.
     let source_acls =
         MirrorScope::new(image, &mirror.cluster_id).narrow_acls(source_acls, |_| false);
     let records = replace_acls(image, name, mirror, &source_acls);
@@ -298,7 +309,8 @@ fn copy_acls(
     Ok(records)
 }
 
-/// Narrows the ACLs that mirrors have copied from other clusters, so that they do not cover a local topic that `draft` creates. Both changes go into one log entry.
+/// Narrows the ACLs that mirrors have copied from other clusters, so that they do not cover a local
+/// topic that `draft` creates. Both changes go into one log entry.
 pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
     let has_acls = |mirror: &Mirror| {
         !mirror.acls.is_empty()
@@ -321,7 +333,9 @@ pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
     }
 }
 
-/// The records that preserve the ACLs of a deleted mirror's topics. Another mirror of the same source cluster may have copied those ACLs, and would remove them once the topics are no longer mirrored.
+/// The records that preserve the ACLs of a deleted mirror's topics. Another mirror of the same
+/// source cluster may have copied those ACLs, and would remove them once the topics are no longer
+/// mirrored.
 ///
 /// So each such topic gets literal ACLs that no mirror owns.
 fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRecord> {
@@ -357,7 +371,8 @@ fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRe
     records
 }
 
-/// The records that replace the ACLs that a mirror has copied with `desired_acls`. An ACL that exists here already does not become the mirror's.
+/// The records that replace the ACLs that a mirror has copied with `desired_acls`. An ACL that
+/// exists here already does not become the mirror's.
 fn replace_acls(
     image: &Image,
     name: &str,
@@ -400,7 +415,8 @@ fn replace_acls(
         .collect()
 }
 
-/// Creates a mirrored topic, or adds the partitions that its source has gained. The new partitions are read-only from the start.
+/// Creates a mirrored topic, or adds the partitions that its source has gained. The new partitions
+/// are read-only from the start.
 fn adopt_topic(
     draft: &mut PendingChanges,
     name: &str,

@@ -1,11 +1,13 @@
-//! Moves of replicas: to other brokers (KIP-455), and to another log directory of the same broker (KIP-113).
+//! Moves of replicas: to other brokers (KIP-455), and to another log directory of the same broker
+//! (KIP-113).
 //!
-//! A move to other brokers adds the new replicas outside the ISR, where they catch up like any follower. Once
-//! they are in sync, [`super::reconcile_partitions`] drops the old ones. To cancel is to end the move at its origin.
+//! A move to other brokers adds the new replicas outside the ISR, where they catch up like any
+//! follower. Once they are in sync, [`super::reconcile_partitions`] drops the old ones. To cancel
+//! is to end the move at its origin.
 //!
-//! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it loses no
-//! committed record, even if the topic allows unclean elections. If two replicas have all committed records and the target has
-//! room for two, two keep them.
+//! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it
+//! loses no committed record, even if the topic allows unclean elections. If two replicas have all
+//! committed records and the target has room for two, two keep them.
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
@@ -27,7 +29,8 @@ pub(super) enum MoveAction {
     Cancel,
 }
 
-/// Handles `AlterPartitionReassignments` for one partition: begins a reassignment, gives it another target, or cancels it.
+/// Handles `AlterPartitionReassignments` for one partition: begins a reassignment, gives it another
+/// target, or cancels it.
 pub(super) fn reassign(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     request: &NewReplicas,
@@ -90,7 +93,8 @@ pub(super) fn reassign(
     Ok(records)
 }
 
-/// Adds the target replicas of a reassignment to a partition, and completes the reassignment at once if that is safe. Rejects a cancellation that cannot complete at once.
+/// Adds the target replicas of a reassignment to a partition, and completes the reassignment at
+/// once if that is safe. Rejects a cancellation that cannot complete at once.
 pub(super) fn apply_reassignment(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     topic: &TopicImage,
@@ -132,9 +136,12 @@ pub(super) fn apply_reassignment(
     Ok(records)
 }
 
-/// Completes a reassignment if that is safe: reduces the partition's replicas to the target. Returns whether it did.
+/// Completes a reassignment if that is safe: reduces the partition's replicas to the target.
+/// Returns whether it did.
 ///
-/// All new replicas must be in sync. The ISR must not get smaller than the in-sync part of the origin, nor smaller than two, unless it or the target is smaller already. If two replicas have all committed records (ISR or ELR), two must remain.
+/// All new replicas must be in sync. The ISR must not get smaller than the in-sync part of the
+/// origin, nor smaller than two, unless it or the target is smaller already. If two replicas have
+/// all committed records (ISR or ELR), two must remain.
 pub(super) fn try_complete_reassignment(
     image: &Image,
     partition: &mut PartitionImage,
@@ -177,8 +184,8 @@ pub(super) fn try_complete_reassignment(
     }
 
     let retained_leader = partition.leader.filter(|leader| new_isr.contains(leader));
-    // A new epoch even for the same leader: a dropped replica deletes its records. If it is added again, what it
-    // has fetched before must not count.
+    // A new epoch even for the same leader: a dropped replica deletes its records. If it is added
+    // again, what it has fetched before must not count.
     set_leader(
         partition,
         retained_leader.or_else(|| new_isr.iter().copied().find(|node| image.is_alive(*node))),
@@ -188,7 +195,8 @@ pub(super) fn try_complete_reassignment(
     true
 }
 
-/// Records the log directory of a replica that has moved within its broker (KIP-113). A leader begins a new epoch, in which its followers report again.
+/// Records the log directory of a replica that has moved within its broker (KIP-113). A leader
+/// begins a new epoch, in which its followers report again.
 pub(super) fn change_directory(
     image: &Image,
     change: &DirectoryChange,

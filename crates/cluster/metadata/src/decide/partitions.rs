@@ -1,9 +1,9 @@
 //! Partitions: in-sync replicas and the elections that follow from a change of a broker.
 //!
-//! Members of the ISR and eligible replicas ([`super::changes`]) hold all committed records, so only a live one of
-//! them becomes leader. If there is none, the partition has no leader until an unclean election
-//! ([`super::elections`]). The last member of an ISR stays in it even when it is fenced. It leaves only if it has lost
-//! its data.
+//! Members of the ISR and eligible replicas ([`super::changes`]) hold all committed records, so
+//! only a live one of them becomes leader. If there is none, the partition has no leader until an
+//! unclean election ([`super::elections`]). The last member of an ISR stays in it even when it is
+//! fenced. It leaves only if it has lost its data.
 
 use records::Offset;
 
@@ -16,7 +16,8 @@ use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::IsrChange;
 use crate::record::MetadataRecord;
 
-/// Handles a leader's `AlterPartition` request, which changes the ISR of one partition. Returns the records and the partition's new state.
+/// Handles a leader's `AlterPartition` request, which changes the ISR of one partition. Returns the
+/// records and the partition's new state.
 pub(super) fn alter_isr(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
@@ -96,7 +97,9 @@ pub(super) fn alter_isr(
     ))
 }
 
-/// The record that raises the partition epoch after an `AlterPartition` request was rejected because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the request must not succeed once the member is back.
+/// The record that raises the partition epoch after an `AlterPartition` request was rejected
+/// because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the
+/// request must not succeed once the member is back.
 ///
 /// `None` if the request names an old broker epoch of `member`, because then it can never succeed.
 pub(super) fn invalidate_isr_change(
@@ -123,12 +126,15 @@ pub(super) fn invalidate_isr_change(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DataLoss {
     None,
-    /// Its process crashed, which loses nothing of a topic that syncs. But a node restored from a disk snapshot looks the same,
-    /// so a replica that stays complete leads only if no live one has a longer log.
+    /// Its process crashed, which loses nothing of a topic that syncs. But a node restored from a
+    /// disk snapshot looks the same, so a replica that stays complete leads only if no live one has
+    /// a longer log.
     Crashed,
-    /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other one does.
+    /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other
+    /// one does.
     Unsynced,
-    /// Its last records may be missing. If no other replica is complete, the longest of all logs leads.
+    /// Its last records may be missing. If no other replica is complete, the longest of all logs
+    /// leads.
     TailUncertain,
     /// An operator has declared its disk replaced. A partition with a single replica starts empty.
     DiskReplaced,
@@ -165,7 +171,8 @@ impl BrokerChange<'_> {
     }
 }
 
-/// Returns the records that update the leaders and ISRs of all partitions of a broker that is fenced, is unfenced or has lost records.
+/// Returns the records that update the leaders and ISRs of all partitions of a broker that is
+/// fenced, is unfenced or has lost records.
 pub(super) fn partition_changes(
     view: DecisionContext<'_>,
     broker_change: &BrokerChange<'_>,
@@ -187,9 +194,12 @@ pub(super) fn partition_changes(
     records
 }
 
-/// Returns the records for one partition after one of its brokers was fenced, was unfenced or has lost records.
+/// Returns the records for one partition after one of its brokers was fenced, was unfenced or has
+/// lost records.
 ///
-/// The replica leaves the ISR if it is fenced or has lost records, a new leader is elected if needed, and a possible loss of committed records is recorded. A replica is *complete* if it is in the ISR or an eligible leader replica (ELR).
+/// The replica leaves the ISR if it is fenced or has lost records, a new leader is elected if
+/// needed, and a possible loss of committed records is recorded. A replica is *complete* if it is
+/// in the ISR or an eligible leader replica (ELR).
 pub(super) fn apply_broker_change(
     view: DecisionContext<'_>,
     topic: &TopicImage,
@@ -247,7 +257,8 @@ pub(super) fn apply_broker_change(
     }
 
     if !is_replicated && matches!(data_loss, DataLoss::TailUncertain | DataLoss::DiskReplaced) {
-        // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
+        // The only replica goes on with the records it has. Consumers with a stored offset have to
+        // learn of that.
         let leader = next.leader;
         set_leader(&mut next, leader);
         next.election_state = next
@@ -281,7 +292,9 @@ pub(super) fn apply_broker_change(
     view.change_partition(topic, partition_index, next, is_lost.then_some(node))
 }
 
-/// Elects a new leader: the first live in-sync replica in replica order, else the first live eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a crash.
+/// Elects a new leader: the first live in-sync replica in replica order, else the first live
+/// eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a
+/// crash.
 pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
     let may_elect = !partition.election_state.needs_log_comparison;
     let candidates = || {

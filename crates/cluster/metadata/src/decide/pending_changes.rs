@@ -6,8 +6,9 @@ use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::record::MetadataRecord;
 
-/// The records of all items of an operation so far, and the working image. The records are replayed on that image only when the
-/// next item needs it. So the last item, often the only one, is not replayed here.
+/// The records of all items of an operation so far, and the working image. The records are replayed
+/// on that image only when the next item needs it. So the last item, often the only one, is not
+/// replayed here.
 pub(super) struct PendingChanges {
     pub(super) image: Image,
     pub(super) defaults: ControllerDefaults,
@@ -51,7 +52,8 @@ impl PendingChanges {
         self.decide_each_in_context(items, |view, item| decide(view.image, item))
     }
 
-    /// Decides each item of an operation against the image that the previous items left, and appends the records of those that succeed. Returns one result for each item.
+    /// Decides each item of an operation against the image that the previous items left, and
+    /// appends the records of those that succeed. Returns one result for each item.
     pub(super) fn decide_each_in_context<T, D, E>(
         &mut self,
         items: &[T],

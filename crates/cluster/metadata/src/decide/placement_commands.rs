@@ -1,6 +1,8 @@
-//! Decides the requests of operators and the balancer about the placement of replicas. [`crate::balance`] plans the moves.
+//! Decides the requests of operators and the balancer about the placement of replicas.
+//! [`crate::balance`] plans the moves.
 //!
-//! The balancer works from an image that may be old, so each of its proposals is checked again here.
+//! The balancer works from an image that may be old, so each of its proposals is checked again
+//! here.
 
 use super::balancing::{set_balancer_state, set_placement_mode, start_rebalance};
 use super::brokers;
@@ -24,7 +26,9 @@ use crate::record::MetadataRecord;
 /// A node that has not begun to stop after this time is counted on again.
 const STOP_RESERVED_MS: i64 = 60_000;
 
-/// The record that reserves the shutdown of `node` for a while, so that two nodes do not stop at once. `known_stopping` are the nodes that were stopping when the caller checked that this stop is safe. Fails if another one has begun since.
+/// The record that reserves the shutdown of `node` for a while, so that two nodes do not stop at
+/// once. `known_stopping` are the nodes that were stopping when the caller checked that this stop
+/// is safe. Fails if another one has begun since.
 pub(super) fn reserve_stop(
     image: &Image,
     node: NodeId,
@@ -40,7 +44,8 @@ pub(super) fn reserve_stop(
             "Node {other} has just begun to stop."
         ))),
         None => {
-            // The reservation ends early when the node is back, because it then has a new node epoch.
+            // The reservation ends early when the node is back, because it then has a new node
+            // epoch.
             let epoch = image.node_epoch(node);
             let until_ms = now_ms + STOP_RESERVED_MS;
             Ok(MetadataRecord::StopReserved {
@@ -52,7 +57,8 @@ pub(super) fn reserve_stop(
     }
 }
 
-/// Decides a command that manages brokers or the balancing of replicas, such as draining a broker or starting reassignments, and appends its records to `draft`.
+/// Decides a command that manages brokers or the balancing of replicas, such as draining a broker
+/// or starting reassignments, and appends its records to `draft`.
 pub(super) fn decide_placement_command(
     draft: &mut PendingChanges,
     command: &PlacementCommand,
@@ -144,7 +150,8 @@ fn partitions_on(
     partitions.filter(move |(.., partition)| partition.replicas.contains(&node))
 }
 
-/// The `min.insync.replicas` that a partition would have in a cluster of `node_count` brokers. Without a fixed replication factor, its replicas shrink with the cluster.
+/// The `min.insync.replicas` that a partition would have in a cluster of `node_count` brokers.
+/// Without a fixed replication factor, its replicas shrink with the cluster.
 fn min_isr_with_node_count(
     DecisionContext { image, defaults }: DecisionContext<'_>,
     topic: &TopicImage,
@@ -163,7 +170,8 @@ fn min_isr_with_node_count(
     )
 }
 
-/// The records that mark a broker as serving, drained or leaving. It may not leave if it is the last broker, or if a topic would be left with fewer replicas than its `min.insync.replicas`.
+/// The records that mark a broker as serving, drained or leaving. It may not leave if it is the
+/// last broker, or if a topic would be left with fewer replicas than its `min.insync.replicas`.
 fn set_service_state(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
@@ -216,9 +224,11 @@ fn set_service_state(
     Ok(records)
 }
 
-/// Whether a broker that an operator is removing can be unregistered now. It may still have a replica of a partition that every remaining broker has too.
+/// Whether a broker that an operator is removing can be unregistered now. It may still have a
+/// replica of a partition that every remaining broker has too.
 ///
-/// Such a partition must not be moving, and must keep `min.insync.replicas` in sync without this broker. It also needs two in sync if two brokers remain.
+/// Such a partition must not be moving, and must keep `min.insync.replicas` in sync without this
+/// broker. It also needs two in sync if two brokers remain.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> bool {
     let view = DecisionContext { image, defaults };
@@ -241,7 +251,8 @@ pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> 
         && partitions_on(image, node).all(is_replica_dispensable)
 }
 
-/// The records that set a topic's replication factor, which the balancer then carries out. Rejects a factor above the number of brokers or below `min.insync.replicas`.
+/// The records that set a topic's replication factor, which the balancer then carries out. Rejects
+/// a factor above the number of brokers or below `min.insync.replicas`.
 fn set_replication_factor(
     DecisionContext { image, defaults }: DecisionContext<'_>,
     name: &str,
@@ -277,7 +288,8 @@ fn set_replication_factor(
     Err(ControllerError::InvalidReplicationFactor { reason })
 }
 
-/// The records that begin or cancel a reassignment that the balancer proposes. Empty if the proposal is outdated, or would override a manual assignment although no broker of it is leaving.
+/// The records that begin or cancel a reassignment that the balancer proposes. Empty if the
+/// proposal is outdated, or would override a manual assignment although no broker of it is leaving.
 fn begin_move(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     proposal: &Move,

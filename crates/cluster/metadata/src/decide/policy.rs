@@ -10,7 +10,8 @@ use crate::image::Image;
 use crate::record::MetadataRecord;
 use crate::topology::{self, Author, Limit, Parameter};
 
-/// Decides changes of users, ACLs, quotas and tokens, each by itself and without checks on their author.
+/// Decides changes of users, ACLs, quotas and tokens, each by itself and without checks on their
+/// author.
 pub(super) fn change_policy(
     draft: &mut PendingChanges,
     changes: &[PolicyChange],
@@ -19,9 +20,11 @@ pub(super) fn change_policy(
     change_policy_as(draft, None, None, changes, random)
 }
 
-/// Decides changes of users, ACLs, quotas and tokens. Rejects all of them if their author's authentication is no longer valid, or if no administrator would remain.
+/// Decides changes of users, ACLs, quotas and tokens. Rejects all of them if their author's
+/// authentication is no longer valid, or if no administrator would remain.
 ///
-/// Only the result of all changes counts. So one request can replace an administrator's ACLs, and a rejected one leaves no user with half of its credentials.
+/// Only the result of all changes counts. So one request can replace an administrator's ACLs, and a
+/// rejected one leaves no user with half of its credentials.
 pub(super) fn change_policy_as(
     draft: &mut PendingChanges,
     author: Option<&Login>,
@@ -34,7 +37,8 @@ pub(super) fn change_policy_as(
         return vec![Err(error.into()); changes.len()];
     }
 
-    // Whether a resource without any ACL is open to all users, as with Kafka's `allow.everyone.if.no.acl.found`.
+    // Whether a resource without any ACL is open to all users, as with Kafka's
+    // `allow.everyone.if.no.acl.found`.
     let allows_without_acl = administrators.is_some_and(|admins| admins.allows_without_acl);
     let results = draft.decide_each(changes, |image, change| {
         Ok((
@@ -58,9 +62,12 @@ pub(super) fn change_policy_as(
     results
 }
 
-/// The records for one change of a user, ACL, quota or token, with the cleanup that follows from it.
+/// The records for one change of a user, ACL, quota or token, with the cleanup that follows from
+/// it.
 ///
-/// A user's first password comes with a random incarnation number (`SetBirth`), which tells the user from deleted ones of that name. Deleting a user also removes its AMQP limits and hands over its routes.
+/// A user's first password comes with a random incarnation number (`SetBirth`), which tells the
+/// user from deleted ones of that name. Deleting a user also removes its AMQP limits and hands over
+/// its routes.
 fn policy_change_records(
     image: &Image,
     change: &PolicyChange,
@@ -98,7 +105,9 @@ fn policy_change_records(
     Ok(records)
 }
 
-/// The changes that remove the delegation tokens that a user may renew, if `change` removes the user's last password or ends its sessions. Whoever had the password could have read the secrets of those tokens.
+/// The changes that remove the delegation tokens that a user may renew, if `change` removes the
+/// user's last password or ends its sessions. Whoever had the password could have read the secrets
+/// of those tokens.
 ///
 /// These are separate records, because earlier releases keep such tokens when they apply `change`.
 fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyChange> {
@@ -152,9 +161,11 @@ fn parameter_removals(image: &Image, user: &str) -> Vec<MetadataRecord> {
     removals.map(topology_record).collect()
 }
 
-/// The records that give a deleted user's AMQP routes (bindings, dead-letter and alternate exchanges) to a placeholder principal that keeps the user's deny ACLs.
+/// The records that give a deleted user's AMQP routes (bindings, dead-letter and alternate
+/// exchanges) to a placeholder principal that keeps the user's deny ACLs.
 ///
-/// Other users rely on the routes, so they stay. They must neither pass to the next user with the name, nor begin to carry the messages that their author was denied.
+/// Other users rely on the routes, so they stay. They must neither pass to the next user with the
+/// name, nor begin to carry the messages that their author was denied.
 fn reassign_routes_of_deleted_user(image: &Image, user: &str) -> Vec<MetadataRecord> {
     let principal = principal_of(user);
     let placeholder = deleted_principal(&principal);

@@ -1,9 +1,9 @@
-//! What the controller does by itself, a little at a time: the end of moves, replicas for topics that
-//! have too few, in-sync sets without demoted nodes, and an even spread of leaders.
+//! What the controller does by itself, a little at a time: the end of moves, replicas for topics
+//! that have too few, in-sync sets without demoted nodes, and an even spread of leaders.
 //!
-//! It converges, because each change of a preferred leader evens out their numbers: first within a topic, then over all topics. A
-//! broker that is down stays the preferred leader of its partitions, so that a restart moves nothing but leadership, there and
-//! back.
+//! It converges, because each change of a preferred leader evens out their numbers: first within a
+//! topic, then over all topics. A broker that is down stays the preferred leader of its partitions,
+//! so that a restart moves nothing but leadership, there and back.
 
 use super::changes::{DecisionContext, set_leader};
 use super::partitions::elect_leader;
@@ -16,9 +16,12 @@ use crate::placement::{BrokerLoads, best_broker_for_replica};
 use crate::placement_control::PlacementMode;
 use crate::record::MetadataRecord;
 
-/// The records for the controller's periodic maintenance: it shrinks ISRs around slow brokers, elects missing leaders, adds replicas, completes reassignments, and spreads and restores preferred leaders.
+/// The records for the controller's periodic maintenance: it shrinks ISRs around slow brokers,
+/// elects missing leaders, adds replicas, completes reassignments, and spreads and restores
+/// preferred leaders.
 ///
-/// Stops after about `TENDED_PARTITIONS_MAX` records, and returns none once there is nothing left to do.
+/// Stops after about `TENDED_PARTITIONS_MAX` records, and returns none once there is nothing left
+/// to do.
 pub(super) fn reconcile_partitions(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
 ) -> Vec<MetadataRecord> {
@@ -119,7 +122,8 @@ pub(super) fn reconcile_partitions(
     records
 }
 
-/// Whether the replica on `node` is at least as fit to lead as the current leader, judged by slowness, draining and disk problems. True if there is no leader.
+/// Whether the replica on `node` is at least as fit to lead as the current leader, judged by
+/// slowness, draining and disk problems. True if there is no leader.
 pub(super) fn is_as_fit_as_leader(
     view: DecisionContext<'_>,
     topic_partition: (&TopicImage, i32),
@@ -135,9 +139,11 @@ fn may_lead(image: &Image, partition: &PartitionImage, node: NodeId) -> bool {
     partition.isr.contains(&node) && image.is_alive(node)
 }
 
-/// Adds replicas outside the ISR up to the default replication factor, and drops those on removed brokers.
+/// Adds replicas outside the ISR up to the default replication factor, and drops those on removed
+/// brokers.
 ///
-/// The third replica raises the default of `min.insync.replicas` to 2. So a partition gets its third replica only once two are in sync; otherwise it would reject writes meanwhile.
+/// The third replica raises the default of `min.insync.replicas` to 2. So a partition gets its
+/// third replica only once two are in sync; otherwise it would reject writes meanwhile.
 fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoads) {
     let is_growing = partition.replicas.len() < REPLICAS_DEFAULT && partition.isr.len() < 2;
     let desired_count = if is_growing {
@@ -161,7 +167,8 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoa
         && partition.replicas.iter().any(|node| !image.is_alive(*node))
         && let Some(new_replica) = best_broker_for_replica(image, &partition.replicas, loads)
     {
-        // The second replica is down and behind. The partition would wait for it, so another one takes its place.
+        // The second replica is down and behind. The partition would wait for it, so another one
+        // takes its place.
         partition.replicas = [leader, new_replica].into();
         set_leader(partition, Some(leader));
     }
@@ -178,8 +185,8 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoa
     }
 }
 
-/// Replaces the replicas on removed brokers with ones on live brokers, so that a topic keeps the replication factor that an
-/// operator chose.
+/// Replaces the replicas on removed brokers with ones on live brokers, so that a topic keeps the
+/// replication factor that an operator chose.
 fn replace_removed_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoads) {
     while let Some(removed) = partition
         .replicas
@@ -225,8 +232,10 @@ fn better_preferred_leader(
         .leader_count(*preferred)
         .saturating_sub(cluster_loads.leader_count(best));
 
-    // Moving a leader interrupts its clients for a moment. A difference of up to a tenth is not worth that.
+    // Moving a leader interrupts its clients for a moment. A difference of up to a tenth is not
+    // worth that.
     let slack = cluster_loads.leader_count(best) / 10;
-    // Moving one leader narrows a gap by two. So a gap of one within the topic only turns around, and is worth it only if the whole cluster gets more even.
+    // Moving one leader narrows a gap by two. So a gap of one within the topic only turns around,
+    // and is worth it only if the whole cluster gets more even.
     (topic_gap > 1 || (topic_gap == 1 && cluster_gap > 1 + slack)).then_some(best)
 }

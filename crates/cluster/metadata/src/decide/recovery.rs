@@ -1,7 +1,7 @@
 //! The records that make a cluster from the survivors of one whose majority is gone for good.
 //!
-//! The survivors may lack the newest metadata, so their in-sync sets prove nothing. Every partition loses its leader,
-//! and gets the longest log once its surviving replicas have answered.
+//! The survivors may lack the newest metadata, so their in-sync sets prove nothing. Every partition
+//! loses its leader, and gets the longest log once its surviving replicas have answered.
 
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
@@ -14,15 +14,18 @@ use crate::node_list::NodeList;
 use crate::record::MetadataRecord;
 use crate::safety::{Identity, Recovery};
 
-/// Leader epochs that the lost nodes may have begun. Clients ignore a leader whose epoch is below one that they know.
+/// Leader epochs that the lost nodes may have begun. Clients ignore a leader whose epoch is below
+/// one that they know.
 pub(super) const EPOCHS_SKIPPED: i32 = 1_000;
 
 /// Producer ids that the lost nodes may have handed out.
 pub(super) const PRODUCER_IDS_SKIPPED: i64 = 1_000_000_000;
 
-/// The records that rebuild a cluster from `survivors` after the quorum's majority is gone for good. The cluster gets the new identity `id`.
+/// The records that rebuild a cluster from `survivors` after the quorum's majority is gone for
+/// good. The cluster gets the new identity `id`.
 ///
-/// The survivors may lack the newest metadata. So epochs and producer ids jump ahead, and each partition loses its leader until the logs of its replicas are compared.
+/// The survivors may lack the newest metadata. So epochs and producer ids jump ahead, and each
+/// partition loses its leader until the logs of its replicas are compared.
 pub(crate) fn recovery_records(
     image: &Image,
     survivors: &NodeList,
@@ -53,7 +56,8 @@ pub(crate) fn recovery_records(
             next.leader = None;
             next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
-            // The end of the next leader's log is unknown, so `Offset::MAX` leaves the replicated offset as it is.
+            // The end of the next leader's log is unknown, so `Offset::MAX` leaves the replicated
+            // offset as it is.
             next.election_state = next
                 .election_state
                 .after_unclean_election(next.leader_epoch, Offset::MAX);

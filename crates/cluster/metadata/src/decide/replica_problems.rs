@@ -1,8 +1,8 @@
-//! Takes replicas that cannot write, or that are damaged, out of the leadership or the ISR, so that they do not hold up the
-//! others.
+//! Takes replicas that cannot write, or that are damaged, out of the leadership or the ISR, so that
+//! they do not hold up the others.
 //!
-//! Invariant: only a member of the ISR takes over, and no partition stops taking records because of a report, unless it
-//! needs all its replicas for that.
+//! Invariant: only a member of the ISR takes over, and no partition stops taking records because of
+//! a report, unless it needs all its replicas for that.
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::{find_partition, invalid_request};
@@ -17,7 +17,9 @@ use crate::record::MetadataRecord;
 
 /// Handles a broker's report about its replicas, and appends the records to `draft`.
 ///
-/// Replicas in unwritable log directories and those with unrepaired damage lose their leaderships. A stuck follower, which cannot store records, leaves the ISR. A damaged replica is copied anew if another one is intact. A repeated report writes nothing.
+/// Replicas in unwritable log directories and those with unrepaired damage lose their leaderships.
+/// A stuck follower, which cannot store records, leaves the ISR. A damaged replica is copied anew
+/// if another one is intact. A repeated report writes nothing.
 pub(super) fn handle_problem_report(
     draft: &mut PendingChanges,
     node: NodeId,
@@ -100,7 +102,8 @@ fn remove_from_isr(
     Ok(view.change_partition(topic, target.partition, next, None))
 }
 
-/// Rebuilds the damaged replica on `node`: drops it, which makes that broker give up the files, and begins a reassignment that adds it again. The replica on `intact_node` becomes the leader.
+/// Rebuilds the damaged replica on `node`: drops it, which makes that broker give up the files, and
+/// begins a reassignment that adds it again. The replica on `intact_node` becomes the leader.
 fn rebuild_replica(
     view: DecisionContext<'_>,
     node: NodeId,

@@ -1,7 +1,7 @@
 //! The records that give a new cluster of one the metadata from a backup.
 //!
-//! The backup is older than what clients may have seen, so each partition counts as recovered. Nodes, placements and the
-//! pointers into the first cluster's bucket are left out.
+//! The backup is older than what clients may have seen, so each partition counts as recovered.
+//! Nodes, placements and the pointers into the first cluster's bucket are left out.
 
 use records::{LeaderEpoch, Offset};
 
@@ -20,7 +20,8 @@ use crate::safety::ElectionState;
 /// The size at which a part is full. Each part is one entry of the log.
 const PART_BYTES: usize = 4 << 20;
 
-/// Splits the metadata records of a backup into the operations that restore them in the new single-node cluster of `node`. Each operation fits into one log entry.
+/// Splits the metadata records of a backup into the operations that restore them in the new
+/// single-node cluster of `node`. Each operation fits into one log entry.
 pub fn restore_operations(
     node: NodeId,
     backup: &[MetadataRecord],
@@ -56,7 +57,8 @@ impl Image {
     }
 }
 
-/// Accepts one chunk of a backup's metadata records, if the cluster is new and has one node. The last chunk sets the next producer id, so the cluster accepts none after it.
+/// Accepts one chunk of a backup's metadata records, if the cluster is new and has one node. The
+/// last chunk sets the next producer id, so the cluster accepts none after it.
 pub(super) fn accept_backup_chunk(
     image: &Image,
     chunk: &[MetadataRecord],
@@ -72,7 +74,8 @@ pub(super) fn accept_backup_chunk(
         .map_err(|error| invalid_request(error.to_string()))
 }
 
-/// Rewrites the records of a backup for a cluster whose only node is `node`. Returns them in groups that must share a log entry.
+/// Rewrites the records of a backup for a cluster whose only node is `node`. Returns them in groups
+/// that must share a log entry.
 fn rewrite_for_single_node(
     node: NodeId,
     backup: &[MetadataRecord],
@@ -89,7 +92,8 @@ fn rewrite_for_single_node(
         }];
 
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
-            // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
+            // The original cluster may have been recovered since the backup, and each recovery
+            // skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition

@@ -968,7 +968,8 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
     assert_eq!(are_set, [true, false, true]);
 }
 
-/// A cluster with the user `app`, and with two tokens of another user. Each token's id is the name of its renewer: `app` or `other`.
+/// A cluster with the user `app`, and with two tokens of another user. Each token's id is the name
+/// of its renewer: `app` or `other`.
 fn cluster_with_renewers() -> Cluster {
     use access::{DelegationToken, PolicyChange};
 

@@ -14,7 +14,8 @@ fn is_on(overrides: &Overrides, key: &str) -> bool {
     overrides.get(key).is_some_and(|value| value == "true")
 }
 
-/// Rejects topic configs that would lose records in tiered storage. The requesting node cannot check that, because its image may be behind.
+/// Rejects topic configs that would lose records in tiered storage. The requesting node cannot
+/// check that, because its image may be behind.
 pub(super) fn check_tiering_config(
     is_internal: bool,
     before: &Overrides,
@@ -41,7 +42,8 @@ pub(super) fn check_tiering_config(
     })
 }
 
-/// The records that mark a topic's objects in tiered storage for deletion, if the configs `after` switch its tiering off. Later uploads belong to the next generation of objects.
+/// The records that mark a topic's objects in tiered storage for deletion, if the configs `after`
+/// switch its tiering off. Later uploads belong to the next generation of objects.
 pub(super) fn disable_tiering_records(
     image: &Image,
     resource: &ConfigResource,

@@ -1,5 +1,5 @@
-//! Decisions about records in the bucket. Only the current leader changes a partition's range there, so the bucket needs no
-//! conditional writes.
+//! Decisions about records in the bucket. Only the current leader changes a partition's range
+//! there, so the bucket needs no conditional writes.
 
 use records::Offset;
 
@@ -12,9 +12,11 @@ use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 use crate::tiers::{RemoteLogRange, TierOperation};
 
-/// The record for an operation on tiered storage, or none if it changes nothing. Rejects the commit of an upload that is based on an outdated state of the remote log.
+/// The record for an operation on tiered storage, or none if it changes nothing. Rejects the commit
+/// of an upload that is based on an outdated state of the remote log.
 ///
-/// A *generation* is the set of a topic's objects since its tiering was last switched on. A *revision* numbers the manifests of a partition's remote log.
+/// A *generation* is the set of a topic's objects since its tiering was last switched on. A
+/// *revision* numbers the manifests of a partition's remote log.
 pub(super) fn decide_tier_operation(
     view: DecisionContext<'_>,
     operation: &TierOperation,
@@ -72,7 +74,8 @@ pub(super) fn decide_tier_operation(
     }))
 }
 
-/// Finds a partition in the leader epoch of `target`, and returns its topic and its range in tiered storage, if it has one. Fails for a topic that is not tiered.
+/// Finds a partition in the leader epoch of `target`, and returns its topic and its range in tiered
+/// storage, if it has one. Fails for a topic that is not tiered.
 fn find_tiered_partition(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,

@@ -32,7 +32,8 @@ pub(super) enum TopicPurpose {
     Queue,
 }
 
-/// Handles `CreateTopics`: validates each topic, assigns its replicas, and appends its records to `draft`. Returns one result for each.
+/// Handles `CreateTopics`: validates each topic, assigns its replicas, and appends its records to
+/// `draft`. Returns one result for each.
 pub(super) fn create_topics(
     draft: &mut PendingChanges,
     topics: &[NewTopic],
@@ -51,7 +52,8 @@ pub(super) fn create_topics(
             });
         }
 
-        // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
+        // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So
+        // may queues.
         let is_dead_letter_topic = topic
             .configs
             .get("errors.deadletterqueue.group.enable")
@@ -166,7 +168,8 @@ pub(super) fn delete_topic(image: &Image, id: TopicId) -> Decision<String> {
     ))
 }
 
-/// Handles `CreatePartitions`, with one result for each topic. A read-only mirrored topic grows only at its mirror's request.
+/// Handles `CreatePartitions`, with one result for each topic. A read-only mirrored topic grows
+/// only at its mirror's request.
 pub(super) fn create_partitions(
     draft: &mut PendingChanges,
     topics: &[NewPartitions],
@@ -264,7 +267,8 @@ pub(super) enum PartitionRequester {
     Mirror,
 }
 
-/// Appends the records of new partitions, one for each list in `replicas`, numbered from `first_index`.
+/// Appends the records of new partitions, one for each list in `replicas`, numbered from
+/// `first_index`.
 fn add_partitions(
     records: &mut Vec<MetadataRecord>,
     image: &Image,
@@ -281,7 +285,8 @@ fn add_partitions(
     }
 }
 
-/// The state of a new partition. Its ISR is the live replicas. The first of them leads, unless it is slower, drained or has a bad disk.
+/// The state of a new partition. Its ISR is the live replicas. The first of them leads, unless it
+/// is slower, drained or has a bad disk.
 fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas
         .iter()
@@ -303,9 +308,11 @@ fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     }
 }
 
-/// The replication factor of new partitions. Unless the creator has fixed it, it is capped by the number of brokers, and the controller adds replicas later.
+/// The replication factor of new partitions. Unless the creator has fixed it, it is capped by the
+/// number of brokers, and the controller adds replicas later.
 ///
-/// Up to the default factor, brokers that are down count too. Fewer replicas would lower the default of `min.insync.replicas` to 1.
+/// Up to the default factor, brokers that are down count too. Fewer replicas would lower the
+/// default of `min.insync.replicas` to 1.
 fn effective_replication_factor(image: &Image, is_fixed: bool, requested: i16) -> i16 {
     // `assign_replicas` rejects a factor that is not positive.
     if is_fixed || requested <= 0 {
@@ -336,7 +343,8 @@ fn positive_partition_count(partitions: i32) -> Result<usize, ControllerError> {
     }
 }
 
-/// Subtracts `count` from the number of partitions that the operation may still create. Fails if too few are `left`.
+/// Subtracts `count` from the number of partitions that the operation may still create. Fails if
+/// too few are `left`.
 fn take_from_budget(left: &mut usize, count: usize) -> Result<(), ControllerError> {
     *left = left
         .checked_sub(count)

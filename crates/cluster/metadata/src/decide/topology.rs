@@ -12,7 +12,9 @@ use crate::topology::naming::queue_topic_name;
 use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, PROVISIONAL_END_MIN, Queue};
 
-/// The record that carries out a request about AMQP virtual hosts, exchanges, queues, bindings or policies. `None` if it changes nothing. `create_topic` adds the topic that stores a new queue, and returns its id.
+/// The record that carries out a request about AMQP virtual hosts, exchanges, queues, bindings or
+/// policies. `None` if it changes nothing. `create_topic` adds the topic that stores a new queue,
+/// and returns its id.
 pub(crate) fn decide_topology_request(
     image: &Image,
     request: &TopologyRequest,
@@ -128,9 +130,13 @@ fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
     }
 }
 
-/// The records that change a topic's retention when it passes between an AMQP queue and Kafka consumers. `decided` is the record that deletes the queue and keeps its topic, or that declares a queue on such a topic again.
+/// The records that change a topic's retention when it passes between an AMQP queue and Kafka
+/// consumers. `decided` is the record that deletes the queue and keeps its topic, or that declares
+/// a queue on such a topic again.
 ///
-/// A queue deletes its records itself, so its topic has unlimited retention. Without the queue, the topic gets the broker's default. The end offsets of the deleted queue are where the next queue starts.
+/// A queue deletes its records itself, so its topic has unlimited retention. Without the queue, the
+/// topic gets the broker's default. The end offsets of the deleted queue are where the next queue
+/// starts.
 pub(crate) fn topic_handover_records(
     image: &Image,
     request: &TopologyRequest,
@@ -182,7 +188,8 @@ pub(crate) fn topic_handover_records(
         .collect()
 }
 
-/// The record that names the user who set up an AMQP route (a binding, dead-letter or alternate exchange), whose deny ACLs then apply to it.
+/// The record that names the user who set up an AMQP route (a binding, dead-letter or alternate
+/// exchange), whose deny ACLs then apply to it.
 ///
 /// Repeating a declaration keeps the author, unless a super user (`author` is `None`) repeats it.
 pub(crate) fn route_author_record(
@@ -198,9 +205,11 @@ pub(crate) fn route_author_record(
         .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
 }
 
-/// The records that retain the waiting messages of each AMQP queue for which a policy change ends at-least-once dead-lettering. Messages below the recorded end offset keep the old guarantee.
+/// The records that retain the waiting messages of each AMQP queue for which a policy change ends
+/// at-least-once dead-lettering. Messages below the recorded end offset keep the old guarantee.
 ///
-/// The queue may have no leader at the moment to report its end offset. So the recorded one is provisional, above all real offsets, until the leader lowers it.
+/// The queue may have no leader at the moment to report its end offset. So the recorded one is
+/// provisional, above all real offsets, until the leader lowers it.
 pub(crate) fn dead_letter_retention_records(
     image: &Image,
     request: &TopologyRequest,
@@ -237,7 +246,9 @@ pub(crate) fn dead_letter_retention_records(
     records
 }
 
-/// The records to append to a controller `decision` that changes AMQP policies. For each queue whose message TTL changes, they store the old TTL and the time of the change. So waiting messages keep the TTL that they arrived with.
+/// The records to append to a controller `decision` that changes AMQP policies. For each queue
+/// whose message TTL changes, they store the old TTL and the time of the change. So waiting
+/// messages keep the TTL that they arrived with.
 pub(crate) fn earlier_ttl_records(
     image: &Image,
     decision: &[MetadataRecord],
@@ -282,7 +293,9 @@ pub(crate) fn earlier_ttl_records(
     records
 }
 
-/// The records that give the topics of AMQP stream queues their retention configs, for a new queue or a policy change. A config that the change does not affect keeps the value that an operator may have given it.
+/// The records that give the topics of AMQP stream queues their retention configs, for a new queue
+/// or a policy change. A config that the change does not affect keeps the value that an operator
+/// may have given it.
 pub(crate) fn stream_retention_records(
     image: &Image,
     record: Option<&MetadataRecord>,

@@ -1,6 +1,7 @@
 //! Writes a value after its length.
 
-/// Appends what `write` produces, after a four-byte length. [`records::Cursor::length_prefixed`] reads it.
+/// Appends what `write` produces, after a four-byte length. [`records::Cursor::length_prefixed`]
+/// reads it.
 pub(crate) fn put_sized(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.extend([0; 4]);

@@ -1,9 +1,9 @@
 //! The newest entry that this node knows to be committed, kept in a small file beside the segments.
 //!
-//! A voter learns from its leader what is committed. Without this file it would start with the image
-//! of its newest snapshot, and act on it until a leader is found. The file is not synced
-//! ([`super::in_place`]): an old value only makes the image older. An entry is on stable storage here
-//! before it is recorded, and a value that names no entry of the log is ignored.
+//! A voter learns from its leader what is committed. Without this file it would start with the
+//! image of its newest snapshot, and act on it until a leader is found. The file is not synced
+//! ([`super::in_place`]): an old value only makes the image older. An entry is on stable storage
+//! here before it is recorded, and a value that names no entry of the log is ignored.
 
 use std::path::Path;
 
@@ -37,7 +37,8 @@ impl CommittedFile {
     }
 }
 
-/// Reads the id of the newest metadata log entry known to be committed. `None` if the file is missing or invalid.
+/// Reads the id of the newest metadata log entry known to be committed. `None` if the file is
+/// missing or invalid.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<LogId>, FileError> {
     let bytes = in_place::read::<LEN>(disk, &dir.join("committed"))?;
     Ok(bytes.and_then(|bytes| {

@@ -3,9 +3,9 @@
 //! A valid frame proves that the frame before it was synced and acknowledged. Nothing follows the
 //! last frame, so this file records after each sync how far the log is durable.
 //!
-//! The file itself is not synced ([`super::in_place`]). An older value or none is safe. Durable bytes
-//! of the log are never overwritten, and the number of a segment that had any is never reused, so an
-//! older value is still true and only covers less.
+//! The file itself is not synced ([`super::in_place`]). An older value or none is safe. Durable
+//! bytes of the log are never overwritten, and the number of a segment that had any is never
+//! reused, so an older value is still true and only covers less.
 
 use std::path::{Path, PathBuf};
 

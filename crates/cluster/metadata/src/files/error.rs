@@ -37,7 +37,8 @@ impl FileError {
         move |source| FileError::Io { path, source }
     }
 
-    /// Converts to an I/O error. A full disk keeps its error kind, so that callers can recognize it with [`is_disk_full`].
+    /// Converts to an I/O error. A full disk keeps its error kind, so that callers can recognize it
+    /// with [`is_disk_full`].
     pub(crate) fn into_io(self) -> io::Error {
         match self {
             FileError::Io { source, .. } if is_disk_full(&source) => source,
@@ -54,8 +55,8 @@ impl FileError {
     }
 }
 
-/// Whether a write failed only because the disk is full. Do not use it for syncs: after a failed sync,
-/// it is unknown what is durable.
+/// Whether a write failed only because the disk is full. Do not use it for syncs: after a failed
+/// sync, it is unknown what is durable.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -22,7 +22,8 @@ pub(super) struct InPlaceFile {
 }
 
 impl InPlaceFile {
-    /// Overwrites the file with `content` and its checksum, without a sync. Only the first of consecutive failures is logged, with its `consequence`.
+    /// Overwrites the file with `content` and its checksum, without a sync. Only the first of
+    /// consecutive failures is logged, with its `consequence`.
     pub(super) fn put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8], consequence: &str) {
         let result = self.try_put(disk, path, content);
         if let Err(error) = &result
@@ -44,8 +45,8 @@ impl InPlaceFile {
     }
 }
 
-/// Reads `LEN` bytes, the last four of which are the checksum. Returns `None` if the file is missing,
-/// too short or damaged.
+/// Reads `LEN` bytes, the last four of which are the checksum. Returns `None` if the file is
+/// missing, too short or damaged.
 pub(super) fn read<const LEN: usize>(
     disk: &dyn Disk,
     path: &Path,

@@ -1,7 +1,9 @@
-//! The file `incarnation`: the incarnation that this metadata directory has reached, and those it knows of the other nodes.
+//! The file `incarnation`: the incarnation that this metadata directory has reached, and those it
+//! knows of the other nodes.
 //!
-//! The file has two slots, which are overwritten in turn and synced. So a crash leaves the old state or the new one, a
-//! full disk does not stop a write, and the file keeps the time of its creation, which a copy of it cannot have.
+//! The file has two slots, which are overwritten in turn and synced. So a crash leaves the old
+//! state or the new one, a full disk does not stop a write, and the file keeps the time of its
+//! creation, which a copy of it cannot have.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -34,9 +36,11 @@ pub enum DirectoryTrust {
     Whole,
     /// It is a copy, and may be an old one. The node votes once all other voters have answered.
     Copied,
-    /// It is empty, or older than what the node has promised. The node does not vote until it has caught up.
+    /// It is empty, or older than what the node has promised. The node does not vote until it has
+    /// caught up.
     Lost,
-    /// The node ran from an old copy before anybody noticed, and may have written another history. It never starts again.
+    /// The node ran from an old copy before anybody noticed, and may have written another history.
+    /// It never starts again.
     Forked,
 }
 
@@ -53,8 +57,8 @@ pub(crate) struct IncarnationState {
     pub(crate) was_copied_in_use: bool,
     /// The broker epoch in which each of the node's other log directories was last used.
     pub(crate) directories: BTreeMap<Uuid, i64>,
-    /// The creation time of the file to which this slot was written. A copy keeps the original's time until its node has
-    /// registered.
+    /// The creation time of the file to which this slot was written. A copy keeps the original's
+    /// time until its node has registered.
     pub(crate) created_ns: Option<i128>,
 }
 
@@ -74,7 +78,9 @@ fn path(dir: &Path) -> PathBuf {
 }
 
 impl IncarnationFile {
-    /// Opens the file that records the data directory's incarnation, a counter that exposes old copies of the directory. It has two slots that are written in turn; this reads the newer valid one.
+    /// Opens the file that records the data directory's incarnation, a counter that exposes old
+    /// copies of the directory. It has two slots that are written in turn; this reads the newer
+    /// valid one.
     ///
     /// A missing or damaged file yields `None`, like an empty directory.
     pub(crate) fn open(
@@ -120,14 +126,16 @@ impl IncarnationFile {
         self.file.as_ref()?.created_ns()
     }
 
-    /// Writes `state` durably to the older of the file's two slots, so that a crash leaves the old state or the new one.
+    /// Writes `state` durably to the older of the file's two slots, so that a crash leaves the old
+    /// state or the new one.
     pub(crate) fn write(&mut self, state: &IncarnationState) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
-        // The first write stores the file's creation time. A copy of the file has another one, which exposes it.
+        // The first write stores the file's creation time. A copy of the file has another one,
+        // which exposes it.
         let created_ns = state.created_ns.or_else(|| file.created_ns());
         let mut bytes = encode(
             sequence,
@@ -170,7 +178,8 @@ pub(crate) fn encode(sequence: u64, state: &IncarnationState) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a slot into its sequence number and content. `None` if it is damaged or of an unknown format.
+/// Decodes a slot into its sequence number and content. `None` if it is damaged or of an unknown
+/// format.
 pub(crate) fn decode(slot: &[u8]) -> Option<(u64, IncarnationState)> {
     let mut cursor = Cursor(slot);
     if cursor.take(MAGIC.len())? != MAGIC || cursor.u16()? != VERSION {

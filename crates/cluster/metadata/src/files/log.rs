@@ -89,8 +89,8 @@ impl LogStore {
         }
     }
 
-    /// Keeps openraft from resuming as leader without an election. The directory may be an old copy, and the node would give its
-    /// new entries the ids of those that it has lost.
+    /// Keeps openraft from resuming as leader without an election. The directory may be an old
+    /// copy, and the node would give its new entries the ids of those that it has lost.
     pub(crate) fn forget_leadership(&mut self, node: NodeId) {
         if let Some(vote) = self
             .vote
@@ -143,7 +143,8 @@ impl RaftLogReader<Types> for LogStore {
             .collect())
     }
 
-    /// Returns the entries with indexes from `start` up to `end`, which is excluded: at least one, and about as many as fit into a message to another node.
+    /// Returns the entries with indexes from `start` up to `end`, which is excluded: at least one,
+    /// and about as many as fit into a message to another node.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -211,7 +212,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.committed)
     }
 
-    /// Adds entries to the in-memory log, and queues them for the writer thread, which runs `callback` once they are durable.
+    /// Adds entries to the in-memory log, and queues them for the writer thread, which runs
+    /// `callback` once they are durable.
     async fn append<I>(
         &mut self,
         entries: I,
@@ -233,13 +235,15 @@ impl RaftLogStorage<Types> for LogStore {
                 EntryPayload::Membership(members) if members.nodes().count() > 1 => {
                     self.is_alone.store(false, Ordering::Release);
                 }
-                // Tells the proposer that its batch has reached the log, so that it must not propose it again.
+                // Tells the proposer that its batch has reached the log, so that it must not
+                // propose it again.
                 EntryPayload::Normal(batch) => batch.proposed.set(),
                 EntryPayload::Membership(_) | EntryPayload::Blank => {}
             }
         }
 
-        // A single node may delay such entries on a full disk, because its next start writes them again.
+        // A single node may delay such entries on a full disk, because its next start writes them
+        // again.
         let is_renewed =
             self.is_alone.load(Ordering::Acquire) && entries.iter().all(is_rewritten_on_start);
         self.bytes_since_snapshot.fetch_add(
@@ -266,7 +270,8 @@ impl RaftLogStorage<Types> for LogStore {
             .map_err(|error| log_write_error(&error))
     }
 
-    /// Drops the entries from `from` on. On disk this starts a new segment, so that no durable byte is overwritten.
+    /// Drops the entries from `from` on. On disk this starts a new segment, so that no durable byte
+    /// is overwritten.
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
         let previous = {
             let mut state = self.state.lock();
@@ -287,11 +292,13 @@ impl RaftLogStorage<Types> for LogStore {
             .map_err(|error| log_write_error(&error))
     }
 
-    /// Drops the entries up to `upto`, which a snapshot covers. If the snapshot reaches past the log's end, the log continues in a new segment.
+    /// Drops the entries up to `upto`, which a snapshot covers. If the snapshot reaches past the
+    /// log's end, the log continues in a new segment.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
         let needs_new_segment = {
             let mut state = self.state.lock();
-            // After a crash while a snapshot was installed, entries of an earlier term can reach past it. They go too.
+            // After a crash while a snapshot was installed, entries of an earlier term can reach
+            // past it. They go too.
             let is_past_end = state
                 .last_log_id()
                 .is_none_or(|last| last.index < upto.index || last < upto);

@@ -1,11 +1,12 @@
 //! Disk space that is allocated past the end of the log, for future entries.
 //!
-//! On a full disk, the only way out may be to delete a topic or shorten its retention. Both write an
-//! entry to this log first. So space for many entries is allocated before it is needed, and part of it
-//! is reserved for operations that free space ([`ReservedSpace::fits`]).
+//! On a full disk, the only way out may be to delete a topic or shorten its retention. Both write
+//! an entry to this log first. So space for many entries is allocated before it is needed, and part
+//! of it is reserved for operations that free space ([`ReservedSpace::fits`]).
 //!
 //! The blocks belong to the newest segment and lie past its end, so its length and content do not
-//! change. On a file system that does not support this, the allocation does nothing but reports success.
+//! change. On a file system that does not support this, the allocation does nothing but reports
+//! success.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +19,8 @@ pub(super) const PREALLOCATED_BYTES: u64 = 256 << 10;
 const CLEANUP_RESERVE_BYTES: u64 = 128 << 10;
 /// More space is allocated when less than this is left.
 const LOW_WATERMARK_BYTES: u64 = 192 << 10;
-/// The size of one allocation. If tmpfs runs out of space during an allocation, it keeps none of it, so
-/// small steps get more.
+/// The size of one allocation. If tmpfs runs out of space during an allocation, it keeps none of
+/// it, so small steps get more.
 const STEP_BYTES: u64 = 16 << 10;
 /// An upper bound on the size of an entry without its records.
 const ENTRY_OVERHEAD: u64 = 256;
@@ -64,7 +65,9 @@ impl Preallocator {
         self.end = 0;
     }
 
-    /// Preallocates disk space past `segment_len`, the current end of the metadata log segment: `requested_bytes`, but at least `PREALLOCATED_BYTES`. Does nothing while enough is left. On a full disk, it allocates as much as there is.
+    /// Preallocates disk space past `segment_len`, the current end of the metadata log segment:
+    /// `requested_bytes`, but at least `PREALLOCATED_BYTES`. Does nothing while enough is left. On
+    /// a full disk, it allocates as much as there is.
     pub(crate) fn preallocate(&mut self, file: &dyn File, segment_len: u64, requested_bytes: u64) {
         self.end = self.end.max(segment_len);
         if self.end - segment_len < requested_bytes.max(LOW_WATERMARK_BYTES) {

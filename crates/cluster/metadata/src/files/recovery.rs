@@ -38,7 +38,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) entries: VecDeque<Entry>,
 }
 
-/// Reads all segments of the metadata log and truncates an unacknowledged tail. A missing segment is an error.
+/// Reads all segments of the metadata log and truncates an unacknowledged tail. A missing segment
+/// is an error.
 pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileError> {
     let mut sequences: Vec<u64> = disk
         .read_dir(dir)
@@ -76,7 +77,8 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileE
     Ok(log)
 }
 
-/// Whether the directory has neither a snapshot nor a log entry. A file that cannot be read counts as having one.
+/// Whether the directory has neither a snapshot nor a log entry. A file that cannot be read counts
+/// as having one.
 pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
     let has_entry = |name: &str| match segment::parse_sequence(name) {
         // The first segment can exist with nothing but its header.
@@ -175,9 +177,11 @@ impl RecoveredLog {
             })
     }
 
-    /// Reads one segment of the metadata log and appends its entries. A frame holds the entries of one append.
+    /// Reads one segment of the metadata log and appends its entries. A frame holds the entries of
+    /// one append.
     ///
-    /// An unfinished header or tail is removed only in the newest segment, and only past `synced_end`. Anywhere else it is damage.
+    /// An unfinished header or tail is removed only in the newest segment, and only past
+    /// `synced_end`. Anywhere else it is damage.
     fn read_segment(
         &mut self,
         disk: &dyn Disk,
@@ -257,11 +261,14 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Applies the header of a metadata log segment during recovery. `header.previous` is the last entry before the segment. Later entries from older segments were truncated, so they are dropped. Fails if the log does not lead up to that entry.
+    /// Applies the header of a metadata log segment during recovery. `header.previous` is the last
+    /// entry before the segment. Later entries from older segments were truncated, so they are
+    /// dropped. Fails if the log does not lead up to that entry.
     fn apply_header(&mut self, header: &Header, path: &Path) -> Result<(), FileError> {
         let log_end = self.last_log_id();
         let previous = header.previous;
-        // The oldest segment, and one that follows an installed snapshot, continue no earlier entries.
+        // The oldest segment, and one that follows an installed snapshot, continue no earlier
+        // entries.
         if self.segments.is_empty() || header.roll_reason == RollReason::Snapshot {
             self.entries.clear();
             self.purged = previous;
@@ -299,7 +306,8 @@ impl RecoveredLog {
     }
 }
 
-/// Fails if the valid frames of a segment end at `position`, before the length that was recorded as synced. Acknowledged entries are then missing.
+/// Fails if the valid frames of a segment end at `position`, before the length that was recorded as
+/// synced. Acknowledged entries are then missing.
 fn check_reaches_durable_end(
     synced_end: Option<DurableEnd>,
     path: &Path,

@@ -74,7 +74,9 @@ impl Header {
         bytes
     }
 
-    /// Decodes the header of a metadata log segment. Returns `None` if it is incomplete or its checksum does not match, and an error if the checksum matches but this version cannot read it.
+    /// Decodes the header of a metadata log segment. Returns `None` if it is incomplete or its
+    /// checksum does not match, and an error if the checksum matches but this version cannot read
+    /// it.
     pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Header>, FileError> {
         let Some((covered, crc)) = bytes
             .get(..HEADER_LEN)
@@ -146,7 +148,8 @@ pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
     bytes
 }
 
-/// Reads the frame at the start of `bytes`, which holds the entries of one append to the metadata log. Returns its body and its total length, or `None` if it is incomplete or damaged.
+/// Reads the frame at the start of `bytes`, which holds the entries of one append to the metadata
+/// log. Returns its body and its total length, or `None` if it is incomplete or damaged.
 pub(crate) fn read_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let mut cursor = Cursor(bytes);
     if cursor.take(4)? != FRAME_MAGIC {

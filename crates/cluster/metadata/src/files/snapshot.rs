@@ -37,7 +37,8 @@ impl Snapshot {
         meta_of(self.last_log_id, self.voters.clone())
     }
 
-    /// Encodes the snapshot file: the last log id, the voters, the image as records, and a checksum.
+    /// Encodes the snapshot file: the last log id, the voters, the image as records, and a
+    /// checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.extend(MAGIC);
@@ -74,7 +75,8 @@ impl Snapshot {
     }
 }
 
-/// Verifies a snapshot's checksum and version. Returns its last log id, its voters, and a cursor at the start of the image.
+/// Verifies a snapshot's checksum and version. Returns its last log id, its voters, and a cursor at
+/// the start of the image.
 fn decode_header(bytes: &[u8]) -> Result<(Option<LogId>, StoredMembership, Cursor<'_>), String> {
     let (covered, crc) = bytes
         .len()
@@ -136,7 +138,9 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
     Ok(snapshots)
 }
 
-/// Writes a metadata snapshot durably and deletes old ones. Returns the log index of the oldest retained snapshot, from which on the log must be kept. `None` means that the whole log must stay.
+/// Writes a metadata snapshot durably and deletes old ones. Returns the log index of the oldest
+/// retained snapshot, from which on the log must be kept. `None` means that the whole log must
+/// stay.
 pub(crate) fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -156,15 +160,16 @@ pub(crate) fn write(
     oldest_retained_index(disk, dir)
 }
 
-/// The index of the oldest snapshot that is retained, from which on the log must be kept. `None` means that fewer than [`RETAINED_SNAPSHOTS`]
-/// snapshots exist, so that the whole log must stay.
+/// The index of the oldest snapshot that is retained, from which on the log must be kept. `None`
+/// means that fewer than [`RETAINED_SNAPSHOTS`] snapshots exist, so that the whole log must stay.
 pub(crate) fn oldest_retained_index(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, FileError> {
     Ok(list(disk, dir)?
         .get(RETAINED_SNAPSHOTS - 1)
         .map(|(index, _)| *index))
 }
 
-/// Reads the newest valid metadata snapshot, skipping damaged ones. `None` if there is no snapshot; an error if all are damaged.
+/// Reads the newest valid metadata snapshot, skipping damaged ones. `None` if there is no snapshot;
+/// an error if all are damaged.
 pub(crate) fn read_newest(disk: &dyn Disk, dir: &Path) -> Result<Option<Snapshot>, FileError> {
     let mut first_error = None;
     for (_, path) in list(disk, dir)? {

@@ -6,11 +6,11 @@
 //! fsync may drop dirty pages). Every later job fails with the reason of the first failure.
 //!
 //! A full disk is not a failure. Space for entries is allocated before they are proposed
-//! ([`super::preallocation`]). If that was impossible, a job waits until there is space. On a node that is
-//! alone, entries that every start writes again must not wait, because otherwise it could not start on
-//! a full disk. They complete at once, stay in memory, and are written before anything else. A crash
-//! before that loses them, and the next start creates them again. With other nodes, which would keep
-//! what this one lost, they wait like any other.
+//! ([`super::preallocation`]). If that was impossible, a job waits until there is space. On a node
+//! that is alone, entries that every start writes again must not wait, because otherwise it could
+//! not start on a full disk. They complete at once, stay in memory, and are written before anything
+//! else. A crash before that loses them, and the next start creates them again. With other nodes,
+//! which would keep what this one lost, they wait like any other.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -118,7 +118,8 @@ pub(crate) struct Files {
 /// The value of `keep_from` while the whole log must be kept.
 pub(crate) const KEEP_ALL: u64 = u64::MAX;
 
-/// Starts the thread that writes the metadata log and the Raft vote. Returns the handle that sends it commands, and the thread.
+/// Starts the thread that writes the metadata log and the Raft vote. Returns the handle that sends
+/// it commands, and the thread.
 pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
     let reserved_space = ReservedSpace::default();
@@ -169,14 +170,16 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WriterThread {
-    /// Waits for the next command to the writer thread; `None` once all senders are gone. Meanwhile, keeps retrying the appends that were deferred on a full disk.
+    /// Waits for the next command to the writer thread; `None` once all senders are gone.
+    /// Meanwhile, keeps retrying the appends that were deferred on a full disk.
     fn next_command(&mut self, queue: &Receiver<WriterCommand>) -> Option<WriterCommand> {
         while !self.deferred_frames.is_empty() && self.failure.is_none() {
             match queue.recv_timeout(DEFERRED_RETRY_INTERVAL) {
                 Ok(command) => return Some(command),
                 Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {
-                    // `run_unless_failed` logs a failure, and the next command reports it. 0 preallocates only the usual amount.
+                    // `run_unless_failed` logs a failure, and the next command reports it. 0
+                    // preallocates only the usual amount.
                     let _ = self.run_unless_failed(|writer| writer.flush_and_preallocate(0));
                 }
             }
@@ -184,7 +187,8 @@ impl WriterThread {
         queue.recv_timeout(Duration::MAX).ok()
     }
 
-    /// The loop of the thread that writes the metadata log: carries out the commands in order and reports each result, until it is stopped.
+    /// The loop of the thread that writes the metadata log: carries out the commands in order and
+    /// reports each result, until it is stopped.
     fn run(mut self, queue: &Receiver<WriterCommand>) {
         while let Some(command) = self.next_command(queue) {
             match command {
@@ -239,7 +243,8 @@ impl WriterThread {
         }
     }
 
-    /// Runs `work`, unless an earlier write has failed. If `work` fails, all later calls fail too, because the state of the disk is then unknown.
+    /// Runs `work`, unless an earlier write has failed. If `work` fails, all later calls fail too,
+    /// because the state of the disk is then unknown.
     fn run_unless_failed(
         &mut self,
         work: impl FnOnce(&mut WriterThread) -> io::Result<()>,
@@ -249,7 +254,8 @@ impl WriterThread {
         }
         work(self).inspect_err(|error| {
             if is_disk_full(error) && self.stopping.load(Ordering::Acquire) {
-                // The disk is fine, but the quorum is stopping. Refuse further jobs without an ERROR line.
+                // The disk is fine, but the quorum is stopping. Refuse further jobs without an
+                // ERROR line.
                 self.failure = Some(error.to_string());
                 return;
             }
@@ -261,7 +267,9 @@ impl WriterThread {
 
     /// Writes the entries of one append (a frame) to the metadata log, after all deferred ones.
     ///
-    /// On a full disk, it waits for space. The exception are entries that every start of the node writes again: they are deferred in memory and reported as written, so that the node can still start.
+    /// On a full disk, it waits for space. The exception are entries that every start of the node
+    /// writes again: they are deferred in memory and reported as written, so that the node can
+    /// still start.
     fn write_or_defer(&mut self, frame: Frame) -> io::Result<()> {
         let result = self.write_deferred().and_then(|()| self.append(&frame));
         match result {
@@ -285,7 +293,8 @@ impl WriterThread {
         }
     }
 
-    /// Writes the frames that were deferred on a full disk, in order. Those that cannot be written stay deferred.
+    /// Writes the frames that were deferred on a full disk, in order. Those that cannot be written
+    /// stay deferred.
     fn write_deferred(&mut self) -> io::Result<()> {
         while let Some(frame) = self.deferred_frames.pop_front() {
             if let Err(error) = self.append(&frame) {
@@ -319,7 +328,8 @@ impl WriterThread {
         }
     }
 
-    /// Writes the deferred frames, then preallocates `bytes` for future entries. A full disk is not an error here.
+    /// Writes the deferred frames, then preallocates `bytes` for future entries. A full disk is not
+    /// an error here.
     fn flush_and_preallocate(&mut self, bytes: u64) -> io::Result<()> {
         match self.write_deferred() {
             Err(error) if is_disk_full(&error) => return Ok(()),
@@ -328,7 +338,8 @@ impl WriterThread {
         self.preallocate(bytes)
     }
 
-    /// Preallocates at least `bytes` past the end of the newest segment, as far as the disk has space.
+    /// Preallocates at least `bytes` past the end of the newest segment, as far as the disk has
+    /// space.
     fn preallocate(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(len) = self.files.segments.back().map(|newest| newest.len) {
             let file = self.active_segment_file()?;
@@ -337,7 +348,8 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Writes and syncs the entries of one append, in a new segment if the newest one is full. Then renews the preallocated space.
+    /// Writes and syncs the entries of one append, in a new segment if the newest one is full. Then
+    /// renews the preallocated space.
     fn append(&mut self, frame: &Frame) -> io::Result<()> {
         let frame_len = u64::try_from(frame.bytes.len()).unwrap_or(u64::MAX);
         let is_segment_full =
@@ -398,7 +410,8 @@ impl WriterThread {
         Ok(file)
     }
 
-    /// Creates the next segment durably, with a header that says it continues after the entry `previous`.
+    /// Creates the next segment durably, with a header that says it continues after the entry
+    /// `previous`.
     fn roll_segment(&mut self, reason: RollReason, previous: Option<LogId>) -> io::Result<()> {
         self.remove_partial_frame()?;
         let sequence = self
@@ -454,7 +467,8 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Truncates what a failed write has left at the end of the newest segment, and syncs. This must precede a roll, because recovery takes a partial append in an older segment for damage.
+    /// Truncates what a failed write has left at the end of the newest segment, and syncs. This
+    /// must precede a roll, because recovery takes a partial append in an older segment for damage.
     fn remove_partial_frame(&mut self) -> io::Result<()> {
         if self.has_partial_frame
             && let Some(len) = self.files.segments.back().map(|newest| newest.len)
@@ -477,7 +491,8 @@ impl WriterThread {
         }
     }
 
-    /// Deletes the oldest log segments that the retained snapshots cover, up to the entry `upto`. Syncs each deletion before the next, so that a crash never leaves a gap.
+    /// Deletes the oldest log segments that the retained snapshots cover, up to the entry `upto`.
+    /// Syncs each deletion before the next, so that a crash never leaves a gap.
     fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let keep_from = match self.files.keep_from.load(Ordering::Acquire) {
             KEEP_ALL => return Ok(()),

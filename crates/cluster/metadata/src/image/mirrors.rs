@@ -57,7 +57,8 @@ impl Image {
             .flat_map(|topic| topic.mirrored_partitions())
     }
 
-    /// Checks whether a mirror can be reversed: whether the local `topic` can follow its `copy`, which another cluster has promoted to take writes. The error says why not.
+    /// Checks whether a mirror can be reversed: whether the local `topic` can follow its `copy`,
+    /// which another cluster has promoted to take writes. The error says why not.
     pub fn check_reversal(&self, topic: &TopicImage, copy: &Reversal) -> Result<(), String> {
         let reject = |reason: &str| {
             Err(format!(
@@ -83,7 +84,9 @@ impl Image {
             let (MirrorPhase::Open(seal), Some(_)) = (&promoted.phase, local.leader) else {
                 return reject("a partition has no leader here, or is not promoted there");
             };
-            // `seal` has the offset and leader epoch at which the copying ended. The local log cannot be truncated to it once it has reached that epoch, or has uploaded later records.
+            // `seal` has the offset and leader epoch at which the copying ended. The local log
+            // cannot be truncated to it once it has reached that epoch, or has uploaded later
+            // records.
             if local.leader_epoch.0 >= seal.epoch
                 || local
                     .remote_range()
@@ -124,7 +127,8 @@ impl TopicImage {
                 .any(|(_, partition)| partition.is_read_only())
     }
 
-    /// The records that mark this topic and its partitions as copies from another cluster. Empty if it is not mirrored.
+    /// The records that mark this topic and its partitions as copies from another cluster. Empty if
+    /// it is not mirrored.
     pub(crate) fn mirror_records(&self) -> Vec<MetadataRecord> {
         let Some(mirror) = self.mirror.as_deref() else {
             return Vec::new();

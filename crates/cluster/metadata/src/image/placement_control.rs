@@ -9,7 +9,8 @@ use crate::latencies::Symptom;
 use crate::limits::REPLICAS_DEFAULT;
 use crate::placement_control::{BalancerState, ServiceState};
 
-/// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica with a lower penalty takes over.
+/// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica with
+/// a lower penalty takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderPenalty {
     None,
@@ -62,9 +63,11 @@ impl Image {
         self.demotions.get(&node).copied()
     }
 
-    /// Whether a node is demoted for being slow, and stays out of the ISRs that have enough members without it.
+    /// Whether a node is demoted for being slow, and stays out of the ISRs that have enough members
+    /// without it.
     ///
-    /// It is not excluded while another live node is drained or has a bad disk. Nor is it in a cluster with two racks, where it may have the only replicas of its site.
+    /// It is not excluded while another live node is drained or has a bad disk. Nor is it in a
+    /// cluster with two racks, where it may have the only replicas of its site.
     #[must_use]
     pub fn is_excluded_from_isr(&self, node: NodeId) -> bool {
         let is_impaired = |other: NodeId| {
@@ -102,7 +105,8 @@ impl Image {
             .or_else(|| Some(self.directories(node).first()?.id))
     }
 
-    /// Why a replica on `node` should not lead, if there is a reason, judged by its node and its log directory. A `directory` of `None` stands for the node's first directory.
+    /// Why a replica on `node` should not lead, if there is a reason, judged by its node and its
+    /// log directory. A `directory` of `None` stands for the node's first directory.
     pub(crate) fn leader_penalty(&self, node: NodeId, directory: Option<Uuid>) -> LeaderPenalty {
         let is_unwritable = self
             .unwritable_directories
@@ -121,16 +125,20 @@ impl Image {
         }
     }
 
-    /// Whether a crashed partition has only one complete replica back, while another replica is still down. Only a comparison
-    /// with that second replica could show that the disk of the first was rolled back.
+    /// Whether a crashed partition has only one complete replica back, while another replica is
+    /// still down. Only a comparison with that second replica could show that the disk of the first
+    /// was rolled back.
     #[must_use]
     pub fn lacks_second_replica(&self, partition: &PartitionImage) -> bool {
         self.lacks_second_replica_without(partition, &[])
     }
 
-    /// Whether a partition that has crashed should wait for a second replica before it elects a leader. That is so if only one ISR or ELR member is back, while another replica is still down.
+    /// Whether a partition that has crashed should wait for a second replica before it elects a
+    /// leader. That is so if only one ISR or ELR member is back, while another replica is still
+    /// down.
     ///
-    /// A broker restored from an old disk snapshot looks like one that has crashed. Only a comparison with a second log can tell them apart.
+    /// A broker restored from an old disk snapshot looks like one that has crashed. Only a
+    /// comparison with a second log can tell them apart.
     ///
     /// The replicas on the `absent` nodes count as down, because they have not reported their logs.
     #[must_use]
@@ -144,7 +152,8 @@ impl Image {
                 .is_some_and(|broker| broker.fenced || absent.contains(&node))
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
-        // A topic with relaxed durability has already recorded a possible loss for its next leader epoch, so it does not wait.
+        // A topic with relaxed durability has already recorded a possible loss for its next leader
+        // epoch, so it does not wait.
         let expects_loss = partition.election_state.last_loss_epoch() > partition.leader_epoch;
         if !partition.election_state.needs_log_comparison
             || expects_loss
@@ -154,13 +163,15 @@ impl Image {
         }
 
         match partition.isr_and_elr().count() {
-            // With a minimum of one in-sync replica, those that crashed with it are no longer eligible.
+            // With a minimum of one in-sync replica, those that crashed with it are no longer
+            // eligible.
             1 => partition.replicas.iter().copied().any(is_down),
             _ => partition.isr_and_elr().any(is_down),
         }
     }
 
-    /// Whether the controller has yet to add a replica to a partition, because a node has joined since it got its replicas.
+    /// Whether the controller has yet to add a replica to a partition, because a node has joined
+    /// since it got its replicas.
     #[must_use]
     pub fn will_add_replica(&self, topic: &TopicImage, partition: &PartitionImage) -> bool {
         let is_free = |node| self.accepts_replicas(node) && !partition.replicas.contains(&node);

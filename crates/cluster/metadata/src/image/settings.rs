@@ -21,5 +21,6 @@ pub enum ConfigResource {
     ClientMetrics(String),
 }
 
-/// Values of [`SHARED_SETTINGS`](crate::SHARED_SETTINGS) in their normal form. One that is not set and has no default is empty.
+/// Values of [`SHARED_SETTINGS`](crate::SHARED_SETTINGS) in their normal form. One that is not set
+/// and has no default is empty.
 pub type SharedValues = BTreeMap<String, String>;

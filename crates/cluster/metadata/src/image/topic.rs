@@ -26,8 +26,8 @@ pub struct TopicImage {
     pub internal: bool,
     /// The partitions, indexed by partition number.
     pub partitions: SharedList<PartitionImage>,
-    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Reconcile`] adds
-    /// replicas when brokers join.
+    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Reconcile`]
+    /// adds replicas when brokers join.
     pub has_fixed_replication_factor: bool,
     /// Whether the cluster or an operator assigns the topic's replicas.
     pub placement_mode: PlacementMode,
@@ -52,7 +52,8 @@ pub struct PartitionIncrease {
     pub time_ms: i64,
 }
 
-/// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.
+/// A move of a partition to other brokers. Until it ends, the partition has the replicas of both
+/// lists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reassignment {
     /// The replicas before the move.

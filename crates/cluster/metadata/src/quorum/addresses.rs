@@ -75,7 +75,8 @@ impl Addresses {
         }
     }
 
-    /// Records the address that a node advertises in its messages. Returns whether it is new or has changed.
+    /// Records the address that a node advertises in its messages. Returns whether it is new or has
+    /// changed.
     pub(super) fn record_advertised(&self, node: NodeId, address: &str) -> bool {
         let mut advertised = self.advertised.lock();
         let is_new = !address.is_empty()
@@ -96,7 +97,8 @@ impl Addresses {
         );
     }
 
-    /// The address at which the quorum reaches a node. A node that has moved needs the quorum before it can register, so the address in its own messages comes before its registration.
+    /// The address at which the quorum reaches a node. A node that has moved needs the quorum
+    /// before it can register, so the address in its own messages comes before its registration.
     pub(super) fn address_of(&self, node: NodeId) -> Option<String> {
         if Some(node) == self.local.node {
             return Some(self.local.address.clone());

@@ -1,10 +1,12 @@
-//! A new coordinator announces its version of the metadata, so that the old coordinator stops answering first.
+//! A new coordinator announces its version of the metadata, so that the old coordinator stops
+//! answering first.
 //!
-//! The old coordinator's node may store the change of leader late, if its disk is slow or full. So each node notes an announced
-//! version in memory, and its coordinators answer no read until it has that version.
+//! The old coordinator's node may store the change of leader late, if its disk is slow or full. So
+//! each node notes an announced version in memory, and its coordinators answer no read until it has
+//! that version.
 //!
-//! Pings carry a version too. So after [`SESSION_TIMEOUT`], a node that missed the announcement has either heard of the version, or
-//! has lost its [contact](super::contact).
+//! Pings carry a version too. So after [`SESSION_TIMEOUT`], a node that missed the announcement has
+//! either heard of the version, or has lost its [contact](super::contact).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,12 @@ use crate::image::Image;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Quorum {
-    /// Tells all live nodes this node's metadata version. A node that becomes a coordinator calls this first. The old coordinator's node then serves no reads until it has that version, and so knows of the change.
+    /// Tells all live nodes this node's metadata version. A node that becomes a coordinator calls
+    /// this first. The old coordinator's node then serves no reads until it has that version, and
+    /// so knows of the change.
     ///
-    /// Returns when each node has responded, or after the session timeout. By then a silent node knows that it has lost contact with the quorum.
+    /// Returns when each node has responded, or after the session timeout. By then a silent node
+    /// knows that it has lost contact with the quorum.
     pub fn announce_version(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let node = &self.inner.node;
@@ -40,7 +45,8 @@ impl Quorum {
             {
                 requests.spawn(announce(node.clone(), other, image.version()));
             }
-            // A node that was unregistered while it ran gets no announcement, so wait out its session timeout.
+            // A node that was unregistered while it ran gets no announcement, so wait out its
+            // session timeout.
             if let Some(elapsed) = node
                 .removals
                 .elapsed()
@@ -62,7 +68,8 @@ impl Quorum {
         Some(self.image()).filter(|image| image.version() >= announced)
     }
 
-    /// Waits until this node has replayed every metadata version that other nodes have announced, and returns the newest image.
+    /// Waits until this node has replayed every metadata version that other nodes have announced,
+    /// and returns the newest image.
     pub async fn announced_image(&self) -> Arc<Image> {
         let node = &self.inner.node;
         // Wait for a controlled shutdown in progress, during which this node gets no announcements.
@@ -74,7 +81,8 @@ impl Quorum {
     }
 }
 
-/// Sends a metadata `version` to the node `other`, and retries until it has responded or its process has ended.
+/// Sends a metadata `version` to the node `other`, and retries until it has responded or its
+/// process has ended.
 async fn announce(node: Arc<Node>, other: NodeId, version: u64) {
     loop {
         let message = Message::Announce { version };

@@ -1,4 +1,5 @@
-//! A node remembers which changes of the metadata it has heard of and still lacks. [`super::announce_settings`] says why.
+//! A node remembers which changes of the metadata it has heard of and still lacks.
+//! [`super::announce_settings`] says why.
 
 use std::time::Duration;
 
@@ -8,10 +9,12 @@ use super::contact::SESSION_TIMEOUT;
 
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
-    /// The versions that this node has lately heard of, and did not have then. They expire, because a ping can name an entry that
-    /// a later leader discards. A version that still matters is in the next ping.
+    /// The versions that this node has lately heard of, and did not have then. They expire, because
+    /// a ping can name an entry that a later leader discards. A version that still matters is in
+    /// the next ping.
     versions: Mutex<Vec<Announced>>,
-    /// The node holds the write lock while it asks to be fenced for a stop. It keeps its contact then, but gets no announcement.
+    /// The node holds the write lock while it asks to be fenced for a stop. It keeps its contact
+    /// then, but gets no announcement.
     pub(super) shutdown_lock: tokio::sync::RwLock<()>,
 }
 

@@ -1,15 +1,17 @@
 //! The time of the cluster: what the majority of its nodes' clocks say.
 //!
-//! Each answer to a ping carries the node's wall clock. The leader takes the median, and its next ping tells the node what the
-//! time was at that answer. Every node counts on from there with its monotonic clock. A node whose wall clock is off by more than
-//! [`TOLERANCE_MS`] uses that count instead. So a clock that jumps deletes, expires and fires nothing, not even for a moment, and
-//! a TTL is stamped and judged on one clock.
+//! Each answer to a ping carries the node's wall clock. The leader takes the median, and its next
+//! ping tells the node what the time was at that answer. Every node counts on from there with its
+//! monotonic clock. A node whose wall clock is off by more than [`TOLERANCE_MS`] uses that count
+//! instead. So a clock that jumps deletes, expires and fires nothing, not even for a moment, and a
+//! TTL is stamped and judged on one clock.
 //!
-//! Without a majority, the nodes keep the time that they last agreed on. If there is none, the earliest clock counts, because it
-//! deletes least. New messages then get the time of the latest clock, which may turn out to be the right one.
-//! A node that is alone uses its own clock.
+//! Without a majority, the nodes keep the time that they last agreed on. If there is none, the
+//! earliest clock counts, because it deletes least. New messages then get the time of the latest
+//! clock, which may turn out to be the right one. A node that is alone uses its own clock.
 //!
-//! An *origin* is a wall time minus this node's monotonic time, in milliseconds. The lock is held for a comparison.
+//! An *origin* is a wall time minus this node's monotonic time, in milliseconds. The lock is held
+//! for a comparison.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,8 +90,9 @@ struct ClockSample {
 }
 
 impl ClockSample {
-    /// The origin that follows from the time `wall_ms` in this answer. The node read its clock somewhere between the ping and the
-    /// answer's arrival, so a range of origins fits. Returns the one closest to `near`.
+    /// The origin that follows from the time `wall_ms` in this answer. The node read its clock
+    /// somewhere between the ping and the answer's arrival, so a range of origins fits. Returns the
+    /// one closest to `near`.
     fn origin(&self, wall_ms: i64, near: i64) -> i64 {
         near.min(wall_ms.saturating_sub(self.sent_ms))
             .max(wall_ms.saturating_sub(self.arrived_ms))
@@ -143,7 +146,8 @@ impl ClusterClock {
         self.uncertainty_ms.load(Ordering::Relaxed)
     }
 
-    /// The cluster's time, counted from the origin with the monotonic clock. `None` without an origin.
+    /// The cluster's time, counted from the origin with the monotonic clock. `None` without an
+    /// origin.
     fn cluster_time_ms(&self) -> Option<i64> {
         Some(self.origin()?.saturating_add(ms(self.monotonic())))
     }
@@ -169,9 +173,12 @@ impl ClusterClock {
         }
     }
 
-    /// Adopts the cluster's time from a ping of the quorum's leader. `origin` stores it as the difference from this node's monotonic clock.
+    /// Adopts the cluster's time from a ping of the quorum's leader. `origin` stores it as the
+    /// difference from this node's monotonic clock.
     ///
-    /// The correction says what the cluster's time was when this node last read its clock for the leader, so the delay of the ping does not matter. A time that a majority agreed on is never replaced by a disputed one.
+    /// The correction says what the cluster's time was when this node last read its clock for the
+    /// leader, so the delay of the ping does not matter. A time that a majority agreed on is never
+    /// replaced by a disputed one.
     pub(super) fn apply_sync(&self, local_id: NodeId, sync: ClockSync) {
         let mut state = self.state.lock();
         if let (Some((wall_ms, read_at_ms)), Some((corrected_wall_ms, cluster_ms))) =
@@ -188,7 +195,9 @@ impl ClusterClock {
         state.update_skewed_nodes(local_id, sync.skewed_nodes);
     }
 
-    /// The clock correction that the leader's next ping carries to `node`: the wall time in that node's last response, and the cluster's time at that moment. `origin` is the cluster's time minus this node's monotonic time.
+    /// The clock correction that the leader's next ping carries to `node`: the wall time in that
+    /// node's last response, and the cluster's time at that moment. `origin` is the cluster's time
+    /// minus this node's monotonic time.
     pub(super) fn sync_for(&self, node: NodeId) -> ClockSync {
         let state = self.state.lock();
         let correction = state
@@ -207,7 +216,9 @@ impl ClusterClock {
         }
     }
 
-    /// On the quorum's leader: records the clock `reading` with which `node` answered a ping, and recomputes the cluster's time. That is the median if a majority of all members agrees with it, else the last agreed time, else the earliest clock.
+    /// On the quorum's leader: records the clock `reading` with which `node` answered a ping, and
+    /// recomputes the cluster's time. That is the median if a majority of all members agrees with
+    /// it, else the last agreed time, else the earliest clock.
     ///
     /// An *origin* is a wall time minus this node's monotonic time.
     pub(super) fn record_sample(
@@ -278,14 +289,16 @@ impl ClusterClock {
         self.origin().is_some() || self.state.lock().was_alone
     }
 
-    /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.
+    /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are
+    /// ahead.
     pub(super) fn skewed_nodes(&self) -> BTreeMap<NodeId, i64> {
         self.state.lock().skewed_nodes.clone()
     }
 }
 
 impl ClockState {
-    /// Stores which nodes have clocks that are far off, and warns when this node becomes one of them.
+    /// Stores which nodes have clocks that are far off, and warns when this node becomes one of
+    /// them.
     fn update_skewed_nodes(&mut self, local_id: NodeId, skewed_nodes: BTreeMap<NodeId, i64>) {
         let was_skewed = self.skewed_nodes.contains_key(&local_id);
         if !was_skewed && let Some(ahead_ms) = skewed_nodes.get(&local_id) {

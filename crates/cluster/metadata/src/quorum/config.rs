@@ -1,8 +1,8 @@
 //! Settings of the quorum, and the part of them that openraft gets.
 //!
-//! openraft's own timers stay off. They would wake a node that is alone several times a second, and they count a follower with a
-//! slow disk as lost. This crate sends the heartbeats itself ([`super::sessions`]) and decides when to hold an election
-//! ([`super::follow`]).
+//! openraft's own timers stay off. They would wake a node that is alone several times a second, and
+//! they count a follower with a slow disk as lost. This crate sends the heartbeats itself
+//! ([`super::sessions`]) and decides when to hold an election ([`super::follow`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::safety::Identity;
 /// Settings of the quorum.
 #[derive(Clone, Debug)]
 pub struct QuorumConfig {
-    /// The id of a new cluster; drawn at random if absent. For a node that joins, the id of the cluster to
-    /// join. An existing cluster keeps its id.
+    /// The id of a new cluster; drawn at random if absent. For a node that joins, the id of the
+    /// cluster to join. An existing cluster keeps its id.
     pub cluster_id: Option<String>,
     /// The feature levels of a new cluster.
     pub features: BTreeMap<String, i16>,
@@ -38,14 +38,14 @@ pub struct QuorumConfig {
     pub address: Option<String>,
     /// The name of the listener whose endpoint in a broker's registration is its address for nodes.
     pub node_listener: String,
-    /// Members of a cluster to join, `host:port`. Used if the metadata directory is empty, or if none of
-    /// the members that it names can be reached.
+    /// Members of a cluster to join, `host:port`. Used if the metadata directory is empty, or if
+    /// none of the members that it names can be reached.
     pub join: Vec<String>,
     /// The identity of the cluster to join, if it has one.
     pub identity: Option<Identity>,
-    /// Whether the operator meant this node to be one of several. If it is alone nevertheless, and another cluster
-    /// takes it for a member, it has founded a second cluster by mistake and stops. Other nodes do that only while
-    /// their cluster is new.
+    /// Whether the operator meant this node to be one of several. If it is alone nevertheless, and
+    /// another cluster takes it for a member, it has founded a second cluster by mistake and stops.
+    /// Other nodes do that only while their cluster is new.
     pub expects_others: bool,
     /// The start settings that the controller reads.
     pub defaults: ControllerDefaults,
@@ -73,11 +73,13 @@ impl Default for QuorumConfig {
     }
 }
 
-/// openraft repeats a request after this time. Requests have limits of their own that are much shorter
-/// ([`super::network`]), so this only has to be long. Its disabled tick runs at the same pace.
+/// openraft repeats a request after this time. Requests have limits of their own that are much
+/// shorter ([`super::network`]), so this only has to be long. Its disabled tick runs at the same
+/// pace.
 const NEVER_MS: u64 = 3_600_000;
 
-/// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats and elections itself.
+/// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats
+/// and elections itself.
 pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, QuorumError> {
     let validated = openraft::Config {
         cluster_name: "metadata".to_owned(),
@@ -95,7 +97,9 @@ pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, Quo
     .map_err(|error| QuorumError::Open {
         reason: error.to_string(),
     })?;
-    // openraft takes the election timeout as the time for which a voter rejects other candidates, so it has to be short. It is set after the validation, which demands a value above the heartbeat interval.
+    // openraft takes the election timeout as the time for which a voter rejects other candidates,
+    // so it has to be short. It is set after the validation, which demands a value above the
+    // heartbeat interval.
     let lease_ms = u64::try_from(LEADER_LEASE.as_millis()).unwrap_or(NEVER_MS);
     Ok(openraft::Config {
         election_timeout_min: lease_ms - 1,

@@ -1,18 +1,19 @@
 //! Whether this node is in contact with a leader that a majority of the voters follows.
 //!
-//! Each ping of the leader extends the contact. What counts is the node's own clock at the time of an
-//! answer that the leader has seen, which the next ping returns ([`Echo`]). So a ping that was on its way
-//! for long, or that a frozen process reads when it wakes up, extends nothing. A leader fences a node
-//! only after a longer silence than the contact lasts, so a node knows that it is cut off before another
-//! one takes over its partitions. A node that was cut off may have been fenced, so it regains contact only
-//! once it has applied the metadata that the leader had when its pings came back. Pings that waited in a socket
-//! do not say what that is.
+//! Each ping of the leader extends the contact. What counts is the node's own clock at the time of
+//! an answer that the leader has seen, which the next ping returns ([`Echo`]). So a ping that was
+//! on its way for long, or that a frozen process reads when it wakes up, extends nothing. A leader
+//! fences a node only after a longer silence than the contact lasts, so a node knows that it is cut
+//! off before another one takes over its partitions. A node that was cut off may have been fenced,
+//! so it regains contact only once it has applied the metadata that the leader had when its pings
+//! came back. Pings that waited in a socket do not say what that is.
 //!
 //! The times below belong together:
 //!
 //! - [`CONTACT_DURATION`] < [`SESSION_TIMEOUT`], for the reason above.
-//! - After an election, a voter that supported it had not heard from the old leader for [`PRE_VOTE_TIMEOUT`],
-//!   or had found it gone. So the new leader may count that time as silence of the old one.
+//! - After an election, a voter that supported it had not heard from the old leader for
+//!   [`PRE_VOTE_TIMEOUT`], or had found it gone. So the new leader may count that time as silence
+//!   of the old one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -41,12 +42,14 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The silence of the leader after which a voter supports another one.
 pub(super) const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// openraft's voters refuse other candidates for this long after the last message with entries. Whether an
-/// election is due has been settled with them before, so this can be short. It is also how long openraft
-/// waits for the answer to a vote request, which the voter has stored by then ([`super::follow`]).
+/// openraft's voters refuse other candidates for this long after the last message with entries.
+/// Whether an election is due has been settled with them before, so this can be short. It is also
+/// how long openraft waits for the answer to a vote request, which the voter has stored by then
+/// ([`super::follow`]).
 pub(super) const LEADER_LEASE: Duration = Duration::from_millis(120);
 
-/// The time without contact after which a node sends its clients away. An election is over long before.
+/// The time without contact after which a node sends its clients away. An election is over long
+/// before.
 pub(super) const ISOLATED_AFTER: Duration = Duration::from_secs(8);
 
 /// `expires_ms` of a node that is the only voter.
@@ -96,7 +99,8 @@ fn ms(time: Duration) -> u64 {
 }
 
 impl Contact {
-    /// Starts without *contact*: the lease, renewed by the quorum leader's pings, during which a node knows that it is not fenced. A node that leads alone always has it.
+    /// Starts without *contact*: the lease, renewed by the quorum leader's pings, during which a
+    /// node knows that it is not fenced. A node that leads alone always has it.
     pub(super) fn new(clock: Arc<dyn Clock>, leads_alone: bool) -> Contact {
         let leader = Mutex::new(LeaderSighting {
             heard_at: clock.monotonic(),
@@ -142,8 +146,9 @@ impl Contact {
         self.extend(time.map_or(0, |time| ms(time + CONTACT_DURATION)));
     }
 
-    /// Extends the contact to `end`, in monotonic milliseconds. It does not shorten it, because contact with an earlier leader
-    /// lasts as long as it was granted. Only the unlimited contact of a sole voter is replaced.
+    /// Extends the contact to `end`, in monotonic milliseconds. It does not shorten it, because
+    /// contact with an earlier leader lasts as long as it was granted. Only the unlimited contact
+    /// of a sole voter is replaced.
     fn extend(&self, end: u64) {
         let old = self.expires_ms.load(Ordering::Relaxed);
         self.expires_ms.store(
@@ -156,9 +161,12 @@ impl Contact {
         );
     }
 
-    /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's *contact*, the lease during which it knows that it is not fenced.
+    /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's
+    /// *contact*, the lease during which it knows that it is not fenced.
     ///
-    /// The lease counts from `echo.clock_ms`, this node's clock in the last response that the leader has seen. It is shortened by `echo.lag_ms`, the time for which the leader had then not heard from a majority.
+    /// The lease counts from `echo.clock_ms`, this node's clock in the last response that the
+    /// leader has seen. It is shortened by `echo.lag_ms`, the time for which the leader had then
+    /// not heard from a majority.
     ///
     /// A node that was cut off regains contact only after applying the metadata that it has missed.
     pub(super) fn record_ping(&self, echo: Option<Echo>, version: u64, local_version: u64) {
@@ -185,7 +193,8 @@ impl Contact {
         };
         drop(sighting);
 
-        // Use the version that this node's partitions have applied. A starting node has applied none and leads nothing, so its image counts instead.
+        // Use the version that this node's partitions have applied. A starting node has applied
+        // none and leads nothing, so its image counts instead.
         let applied = self
             .applied_version
             .get()
@@ -198,9 +207,11 @@ impl Contact {
         }
     }
 
-    /// Records which leader (term and id) sent a ping, and whether a majority has followed it since its first ping. Pings of older leaders are ignored.
+    /// Records which leader (term and id) sent a ping, and whether a majority has followed it since
+    /// its first ping. Pings of older leaders are ignored.
     ///
-    /// `echo` has this node's clock in its last response, and how long before that the leader last had a majority.
+    /// `echo` has this node's clock in its last response, and how long before that the leader last
+    /// had a majority.
     pub(super) fn record_pinging_leader(&self, leader: (u64, NodeId), echo: Option<Echo>) {
         let now = self.now_ms();
         match &mut *self.pinging.lock() {
@@ -237,7 +248,8 @@ impl Contact {
         };
     }
 
-    /// Notes the time at which the leader sent entries or its commit index, which starts a [`LEADER_LEASE`].
+    /// Notes the time at which the leader sent entries or its commit index, which starts a
+    /// [`LEADER_LEASE`].
     pub(super) fn record_append(&self) {
         self.last_append_ms.store(self.now_ms(), Ordering::Relaxed);
     }
@@ -279,7 +291,8 @@ impl Contact {
         (heard_at + LEADER_TIMEOUT).saturating_sub(self.now())
     }
 
-    /// The version in the last ping: that of the leader's image, or the end of the log that a new leader still replays.
+    /// The version in the last ping: that of the leader's image, or the end of the log that a new
+    /// leader still replays.
     pub(super) fn leader_version(&self) -> Option<u64> {
         self.leader.lock().version
     }

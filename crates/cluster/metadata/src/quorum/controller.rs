@@ -1,20 +1,22 @@
 //! The controller task: answers submitted operations.
 //!
-//! On the leader, it turns them into committed records. It decides all waiting operations together and
-//! commits them as one entry, so that one sync serves many operations. Decisions are made against the
-//! newest replayed image, and no new decision starts while an entry is being committed. If the leader
-//! changes in the meantime, every node finds the entry outdated and skips it, and the operations are
-//! decided again. On any other node, it forwards them to the leader together ([`super::forward`]).
+//! On the leader, it turns them into committed records. It decides all waiting operations together
+//! and commits them as one entry, so that one sync serves many operations. Decisions are made
+//! against the newest replayed image, and no new decision starts while an entry is being committed.
+//! If the leader changes in the meantime, every node finds the entry outdated and skips it, and the
+//! operations are decided again. On any other node, it forwards them to the leader together
+//! ([`super::forward`]).
 //!
-//! An operation is tried again only if it was certainly not carried out. A leader that loses its majority
-//! while an entry is being committed does not know what becomes of it, and says so.
+//! An operation is tried again only if it was certainly not carried out. A leader that loses its
+//! majority while an entry is being committed does not know what becomes of it, and says so.
 //!
 //! An entry is proposed only if the disk has room for it, because openraft cannot take a proposal
-//! back. When space is short, operations are decided one by one, so that those that free space are not
-//! refused with the others.
+//! back. When space is short, operations are decided one by one, so that those that free space are
+//! not refused with the others.
 //!
-//! One decision depends on more than the image: a leader that has started from a copied data directory adds
-//! [`Operation::protect_bucket`] to each registration, until it has registered itself.
+//! One decision depends on more than the image: a leader that has started from a copied data
+//! directory adds [`Operation::protect_bucket`] to each registration, until it has registered
+//! itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -56,7 +58,8 @@ pub(super) enum AttemptError {
 }
 
 impl Controller {
-    /// The controller's loop: processes the queued operations in batches, until every sender has been dropped.
+    /// The controller's loop: processes the queued operations in batches, until every sender has
+    /// been dropped.
     pub(super) async fn run(self, mut queue: mpsc::Receiver<Submission>) {
         while let Some(first) = queue.recv().await {
             let mut pending = vec![first];
@@ -71,7 +74,8 @@ impl Controller {
         }
     }
 
-    /// Commits the `pending` operations if this node leads the quorum, or else forwards them. Retries until each has an outcome or has expired.
+    /// Commits the `pending` operations if this node leads the quorum, or else forwards them.
+    /// Retries until each has an outcome or has expired.
     async fn process(&self, mut pending: Vec<Submission>) {
         while !pending.is_empty() {
             let attempt = match self.leader() {
@@ -96,7 +100,8 @@ impl Controller {
         }
     }
 
-    /// The quorum's leader, which can carry out operations. Fails with a retriable error if there is none, or if it lacks a majority or does not respond.
+    /// The quorum's leader, which can carry out operations. Fails with a retriable error if there
+    /// is none, or if it lacks a majority or does not respond.
     fn leader(&self) -> Result<NodeId, AttemptError> {
         let node = &self.node;
         node.check_running().map_err(AttemptError::Final)?;
@@ -118,7 +123,9 @@ impl Controller {
         }
     }
 
-    /// Fails the operations that may not wait for a quorum leader any longer. Those are the expired ones, and all if the node is stopping. A forwarded one fails at once, because its sender looks for the leader itself. `reason` says why there is no leader.
+    /// Fails the operations that may not wait for a quorum leader any longer. Those are the expired
+    /// ones, and all if the node is stopping. A forwarded one fails at once, because its sender
+    /// looks for the leader itself. `reason` says why there is no leader.
     fn expire(&self, pending: &mut Vec<Submission>, reason: &str) {
         let now = self.node.contact.now();
         let is_stopping = self.node.is_stopping.load(Ordering::Acquire);
@@ -138,7 +145,8 @@ impl Controller {
         }
     }
 
-    /// Decides and commits the first `pending` operations, as many as fit into one log entry. Those that have to be retried stay in `pending`.
+    /// Decides and commits the first `pending` operations, as many as fit into one log entry. Those
+    /// that have to be retried stay in `pending`.
     async fn decide_and_commit(&self, pending: &mut Vec<Submission>) -> Result<(), AttemptError> {
         if let Some(upgrade) = self.legacy_upgrade() {
             return self.commit_upgrade(upgrade).await;
@@ -146,7 +154,8 @@ impl Controller {
 
         let (mut batch, mut outcomes) = self.decide_batch(pending);
         let mut has_space = self.has_disk_space(&batch).await;
-        // On a nearly full disk, decide one at a time, so that an operation that frees space is not rejected with the others.
+        // On a nearly full disk, decide one at a time, so that an operation that frees space is not
+        // rejected with the others.
         if !has_space && outcomes.len() > 1 {
             let first = pending.get(..1).unwrap_or_default();
             (batch, outcomes) = self.decide_batch(first);
@@ -186,7 +195,8 @@ impl Controller {
         }
     }
 
-    /// The log entry that upgrades the metadata of an old release, if one is needed. It comes before any decision.
+    /// The log entry that upgrades the metadata of an old release, if one is needed. It comes
+    /// before any decision.
     fn legacy_upgrade(&self) -> Option<Batch> {
         let image = self.node.published.image();
         if image.cluster_id().is_empty() {
@@ -196,11 +206,13 @@ impl Controller {
         (!records.is_empty()).then(|| Batch::new(image.version(), Arc::new(records)))
     }
 
-    /// Commits the log entry that upgrades the metadata of an old release. It is small, and no node serves without it, so the check for disk space is skipped.
+    /// Commits the log entry that upgrades the metadata of an old release. It is small, and no node
+    /// serves without it, so the check for disk space is skipped.
     async fn commit_upgrade(&self, upgrade: Batch) -> Result<(), AttemptError> {
         match self.commit(upgrade).await {
             Ok(_) => Ok(()),
-            // The outcome is unknown only for the upgrade. The callers' queued operations were not in this entry, so they can be retried.
+            // The outcome is unknown only for the upgrade. The callers' queued operations were not
+            // in this entry, so they can be retried.
             Err(AttemptError::Final(QuorumError::Unconfirmed { reason })) => {
                 Err(AttemptError::Retriable(reason))
             }
@@ -208,7 +220,9 @@ impl Controller {
         }
     }
 
-    /// Whether the disk has space for a metadata log entry with these records; tries to preallocate more if not. A single-node cluster needs none for the records that every start writes, because the writer can defer them.
+    /// Whether the disk has space for a metadata log entry with these records; tries to preallocate
+    /// more if not. A single-node cluster needs none for the records that every start writes,
+    /// because the writer can defer them.
     async fn has_disk_space(&self, batch: &Batch) -> bool {
         let is_alone = self.node.is_alone.load(Ordering::Acquire);
         let is_rewritten_on_start = batch
@@ -219,7 +233,8 @@ impl Controller {
             return true;
         }
 
-        // Registrations, fencing and leader changes may use the reserve for cleanups too, so that failover works on a full disk.
+        // Registrations, fencing and leader changes may use the reserve for cleanups too, so that
+        // failover works on a full disk.
         let frees_space =
             is_rewritten_on_start || batch.records.iter().any(MetadataRecord::may_free_space);
         let len = u64::try_from(entry::records_len(&batch.records)).unwrap_or(u64::MAX);
@@ -236,7 +251,8 @@ impl Controller {
         true
     }
 
-    /// Decides as many of the first operations as fit into one log entry, and at least one. Each sees the effects of those before it. Returns their records, and one outcome for each.
+    /// Decides as many of the first operations as fit into one log entry, and at least one. Each
+    /// sees the effects of those before it. Returns their records, and one outcome for each.
     fn decide_batch(&self, pending: &[Submission]) -> (Batch, Vec<Result<Outcome, QuorumError>>) {
         let base_image = self.node.published.image();
         let mut image = (*base_image).clone();
@@ -296,7 +312,9 @@ impl Controller {
 
     /// Decides one operation, and adds the records that depend on the time.
     ///
-    /// A leader that runs from a copied data directory also makes the tiered-storage bucket read-only, in the entry that registers a broker. The original cluster may still use that bucket.
+    /// A leader that runs from a copied data directory also makes the tiered-storage bucket
+    /// read-only, in the entry that registers a broker. The original cluster may still use that
+    /// bucket.
     fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
         let decide = |operation: &Operation| {
             decide(
@@ -319,7 +337,8 @@ impl Controller {
 
         // While the nodes' clocks disagree, this is the latest of them.
         let now_ms = self.node.env.clock.latest_ms();
-        // These record when a queue's message TTL changed, and when a topic's offsets became free for other records.
+        // These record when a queue's message TTL changed, and when a topic's offsets became free
+        // for other records.
         records.extend(crate::decide::topology::earlier_ttl_records(
             image, &records, now_ms,
         ));
@@ -329,7 +348,8 @@ impl Controller {
         (records, outcome)
     }
 
-    /// Confirms a decision that has no records to commit, by a linearizable read. Another node may have been elected since it was made on the metadata version `base_version`.
+    /// Confirms a decision that has no records to commit, by a linearizable read. Another node may
+    /// have been elected since it was made on the metadata version `base_version`.
     ///
     /// Returns `Nothing` if the decision stands, and `Outdated` if it has to be made again.
     async fn confirm_read(&self, base_version: u64) -> Result<Applied, AttemptError> {
@@ -350,7 +370,8 @@ impl Controller {
         }
     }
 
-    /// Proposes a batch of records to Raft, and waits until it is committed and replayed. The error is retriable only if the batch certainly never reached the log.
+    /// Proposes a batch of records to Raft, and waits until it is committed and replayed. The error
+    /// is retriable only if the batch certainly never reached the log.
     async fn commit(&self, batch: Batch) -> Result<Applied, AttemptError> {
         let reached_log = batch.proposed.clone();
         let unconfirmed = |reason: &str| {

@@ -1,11 +1,14 @@
-//! Whether this node's data directory still holds what the node has acknowledged, and whether it belongs to this cluster.
+//! Whether this node's data directory still holds what the node has acknowledged, and whether it
+//! belongs to this cluster.
 //!
-//! A data directory stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
-//! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that its sender
-//! knows ([`SenderState`]), and every node stores them. So a node that hears of a higher number for itself knows that its directory is
+//! A data directory stores an *incarnation*: a number that rises when the node registers, when it
+//! stops, and once a second while it writes. The number is durable before any other node hears of
+//! it. Every message carries the newest numbers that its sender knows ([`SenderState`]), and every
+//! node stores them. So a node that hears of a higher number for itself knows that its directory is
 //! an old copy. [`DirectoryTrust`] says what follows from that.
 //!
-//! Lock order: `file`, which is held while it is written, then `state`, which is held for a comparison.
+//! Lock order: `file`, which is held while it is written, then `state`, which is held for a
+//! comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,8 +30,8 @@ use crate::ids::NodeId;
 use crate::limits::INCARNATIONS_MAX;
 use crate::safety::Identity;
 
-/// A node that lost its directory continues this far above its newest known incarnation. A node that is down may know a higher
-/// one.
+/// A node that lost its directory continues this far above its newest known incarnation. A node
+/// that is down may know a higher one.
 const INCARNATIONS_SKIPPED: u64 = 1_000_000;
 
 /// What a node says about itself with every message and reply.
@@ -55,7 +58,8 @@ pub(super) struct DataDirectory {
     node: NodeId,
     /// The log directory, as messages name it.
     pub(super) path: PathBuf,
-    /// The file `incarnation` was missing or out of date at the start, or the directory was not trusted.
+    /// The file `incarnation` was missing or out of date at the start, or the directory was not
+    /// trusted.
     needs_write: bool,
     /// The file is a copy, from which no earlier process has registered.
     is_copy: bool,
@@ -67,7 +71,8 @@ pub(super) struct DataDirectory {
     pub(super) has_progressed: AtomicBool,
     /// Why the node has to stop, once it has to.
     pub(super) halt_reason: watch::Sender<Option<String>>,
-    /// Whether the node has to stop. A request reads this instead of `halt`, so that it takes no lock.
+    /// Whether the node has to stop. A request reads this instead of `halt`, so that it takes no
+    /// lock.
     pub(super) has_halted: AtomicBool,
 }
 
@@ -117,9 +122,12 @@ pub(super) enum DirectoryUse {
 }
 
 impl DataDirectory {
-    /// Reads the incarnation file in the metadata directory `dir`, and decides how far the directory can be trusted. The incarnation is a counter that exposes old copies of a directory.
+    /// Reads the incarnation file in the metadata directory `dir`, and decides how far the
+    /// directory can be trusted. The incarnation is a counter that exposes old copies of a
+    /// directory.
     ///
-    /// A file with another creation time than the one stored in it is a copy. Fails if the node has already run from an old copy.
+    /// A file with another creation time than the one stored in it is a copy. Fails if the node has
+    /// already run from an old copy.
     pub(super) fn open(
         env: &Env,
         dir: &Path,
@@ -148,8 +156,8 @@ impl DataDirectory {
                 });
             }
             LogContent::Entries { has_other_members } => {
-                // A founder registers while it is alone, and writes nothing then. Only its first clean shutdown after others have
-                // joined gives it an incarnation.
+                // A founder registers while it is alone, and writes nothing then. Only its first
+                // clean shutdown after others have joined gives it an incarnation.
                 stored.is_in_use |= has_other_members && !stored.incarnations.contains_key(&node);
                 if is_copy {
                     stored.was_copied_in_use |= stored.is_in_use;
@@ -163,7 +171,8 @@ impl DataDirectory {
         let needs_write =
             stored.trust != DirectoryTrust::Whole || on_disk.as_ref() != Some(&stored);
         if stored.trust == DirectoryTrust::Lost && on_disk.as_ref() != Some(&stored) {
-            // Entries must not arrive before this is durable. Everything else can be found out again.
+            // Entries must not arrive before this is durable. Everything else can be found out
+            // again.
             file.write(&stored).map_err(FileError::io(dir))?;
         }
 
@@ -204,13 +213,14 @@ impl DataDirectory {
         self.state.lock().is_confirmed
     }
 
-    /// Whether this is a copy that has not registered yet. If such a node leads, the original cluster may still run elsewhere.
+    /// Whether this is a copy that has not registered yet. If such a node leads, the original
+    /// cluster may still run elsewhere.
     pub(super) fn is_new_copy(&self) -> bool {
         self.is_copy && !self.state.lock().has_registered
     }
 
-    /// The time since the file `incarnation` was created. `None` if the file is missing, if the file system keeps no creation times,
-    /// or if the clock is behind that time.
+    /// The time since the file `incarnation` was created. `None` if the file is missing, if the
+    /// file system keeps no creation times, or if the clock is behind that time.
     pub(super) fn age(&self, now_ms: i64) -> Option<Duration> {
         let born_ms = self.file.lock().created_ns()? / 1_000_000;
         u64::try_from(i128::from(now_ms) - born_ms)
@@ -247,9 +257,12 @@ impl DataDirectory {
         self.has_halted.store(true, Ordering::Release);
     }
 
-    /// Compares the cluster identity that another node has sent with this node's. An operator's recovery gives the cluster a new identity, and names the survivors. Halts this node if it is not one of them.
+    /// Compares the cluster identity that another node has sent with this node's. An operator's
+    /// recovery gives the cluster a new identity, and names the survivors. Halts this node if it is
+    /// not one of them.
     ///
-    /// If both are of one cluster, merges the peer's incarnations: the counters that expose old copies of data directories.
+    /// If both are of one cluster, merges the peer's incarnations: the counters that expose old
+    /// copies of data directories.
     pub(super) fn observe_peer(
         &self,
         peer: Option<NodeId>,
@@ -296,9 +309,11 @@ impl DataDirectory {
         ClusterMatch::Same
     }
 
-    /// Compares this directory's incarnation, a counter that only rises, with the newest that other nodes know of it. Returns whether it just turned out to be an old copy.
+    /// Compares this directory's incarnation, a counter that only rises, with the newest that other
+    /// nodes know of it. Returns whether it just turned out to be an old copy.
     ///
-    /// The directory then counts as `Lost`, and the node does not vote until it has caught up. If the node has already served from it, its history has `Forked`, and it halts.
+    /// The directory then counts as `Lost`, and the node does not vote until it has caught up. If
+    /// the node has already served from it, its history has `Forked`, and it halts.
     fn detect_old_copy(&self, state: &mut DirectoryState) -> bool {
         let local_incarnation = state.incarnation(self.node);
         let peer_incarnation = state.incarnation_seen_by_peers;
@@ -332,7 +347,8 @@ impl DataDirectory {
         state.trust_copy_if_verified();
     }
 
-    /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
+    /// Trusts the copied directory of a node that is alone, because no other node has shown it to
+    /// be old.
     pub(super) fn accept_copy(&self) {
         self.state
             .lock()
@@ -346,19 +362,22 @@ impl DataDirectory {
             .replace_trust(DirectoryTrust::Whole, DirectoryTrust::Copied);
     }
 
-    /// Notes that the node acts on its directory from now on, so that it must halt if that turns out to be old. Returns the
-    /// stored state.
+    /// Notes that the node acts on its directory from now on, so that it must halt if that turns
+    /// out to be old. Returns the stored state.
     pub(super) fn start_serving(&self) -> IncarnationState {
         let mut state = self.state.lock();
         state.has_served = true;
         state.stored.clone()
     }
 
-    /// Trusts the data directory again. Raises its incarnation, the counter that exposes old copies, above any that other nodes know.
+    /// Trusts the data directory again. Raises its incarnation, the counter that exposes old
+    /// copies, above any that other nodes know.
     ///
-    /// Call it once the cluster knows what the directory may have lost, and the node has caught up with the metadata.
+    /// Call it once the cluster knows what the directory may have lost, and the node has caught up
+    /// with the metadata.
     ///
-    /// Only a registration ends the status as a copy, because the controller then makes the original's tiered-storage bucket read-only.
+    /// Only a registration ends the status as a copy, because the controller then makes the
+    /// original's tiered-storage bucket read-only.
     pub(super) async fn confirm(self: &Arc<Self>, confirmation: Confirmation) -> io::Result<()> {
         let seen_by_peers = self.state.lock().incarnation_seen_by_peers;
         // A node that is down may know a higher incarnation of a lost directory.
@@ -377,7 +396,8 @@ impl DataDirectory {
                 stored.is_in_use = true;
                 stored.was_copied_in_use = false;
                 if confirmation == Confirmation::Registration {
-                    // The write stores the file's actual creation time instead, so it no longer looks like a copy.
+                    // The write stores the file's actual creation time instead, so it no longer
+                    // looks like a copy.
                     stored.created_ns = None;
                 }
             }
@@ -387,9 +407,11 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Marks the data directory of a single-node cluster as trusted. Writes the incarnation file only if it is new or a copy, so that a start costs no sync.
+    /// Marks the data directory of a single-node cluster as trusted. Writes the incarnation file
+    /// only if it is new or a copy, so that a start costs no sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
-        // Without a stored creation time, the write stores the file's actual one, so it no longer looks like a copy.
+        // Without a stored creation time, the write stores the file's actual one, so it no longer
+        // looks like a copy.
         if self.needs_write
             && let Err(error) = self
                 .save(|stored| (stored.was_copied_in_use, stored.created_ns) = (false, None))
@@ -405,7 +427,8 @@ impl DataDirectory {
         self.state.lock().is_confirmed = true;
     }
 
-    /// Raises the data directory's incarnation counter durably, so that copies from before count as old.
+    /// Raises the data directory's incarnation counter durably, so that copies from before count as
+    /// old.
     pub(super) async fn bump_incarnation(
         self: &Arc<Self>,
         directory_use: DirectoryUse,
@@ -427,7 +450,8 @@ impl DataDirectory {
         }
     }
 
-    /// Writes the incarnation file with `change` applied. The state in memory changes only once that is durable.
+    /// Writes the incarnation file with `change` applied. The state in memory changes only once
+    /// that is durable.
     pub(super) async fn save(
         self: &Arc<Self>,
         change: impl Fn(&mut IncarnationState) + Send + 'static,
@@ -471,7 +495,8 @@ impl DirectoryState {
         self.stored.incarnations.get(&node).copied().unwrap_or(0)
     }
 
-    /// Stores `identity` if there is none yet, or if it comes from a recovery of the stored one. Returns whether it did.
+    /// Stores `identity` if there is none yet, or if it comes from a recovery of the stored one.
+    /// Returns whether it did.
     fn adopt_identity(&mut self, identity: Option<&Identity>) -> bool {
         let current = self.stored.identity.as_ref();
         let is_newer = identity.is_some()
@@ -482,7 +507,8 @@ impl DirectoryState {
         is_newer
     }
 
-    /// Trusts a copied directory once all `copy_verifiers` have been heard, and none has shown it to be old.
+    /// Trusts a copied directory once all `copy_verifiers` have been heard, and none has shown it
+    /// to be old.
     fn trust_copy_if_verified(&mut self) {
         if !self.copy_verifiers.is_empty() && self.copy_verifiers.is_subset(&self.responded_nodes) {
             self.replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
@@ -496,7 +522,8 @@ impl DirectoryState {
     }
 }
 
-/// The nodes that survived, if the cluster identity `newer` comes from an operator's recovery of the cluster `older`. A directory without an identity is older than any recovery.
+/// The nodes that survived, if the cluster identity `newer` comes from an operator's recovery of
+/// the cluster `older`. A directory without an identity is older than any recovery.
 fn recovery_survivors<'a>(
     older: Option<&Identity>,
     newer: Option<&'a Identity>,

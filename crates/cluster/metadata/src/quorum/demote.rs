@@ -1,6 +1,7 @@
 //! What the leader does about slow nodes: it demotes them, and makes way if it is one itself.
 //!
-//! A leader makes way by sending no pings. That needs no disk, and ends its contact in time like any other silence.
+//! A leader makes way by sending no pings. That needs no disk, and ends its contact in time like
+//! any other silence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,12 @@ use crate::placement_control::PlacementCommand;
 
 /// A leader that steps aside resumes its pings if nobody has replaced it after this time.
 const STEP_DOWN_DURATION: Duration = Duration::from_secs(4);
-/// The time until it tries to step aside again. That doubles with each failure, because all nodes lose contact meanwhile.
+/// The time until it tries to step aside again. That doubles with each failure, because all nodes
+/// lose contact meanwhile.
 const STEP_DOWN_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The quorum leader's task that demotes nodes that are much slower than the others, so that they lose their leaderships, and ends demotions. Runs until dropped.
+/// The quorum leader's task that demotes nodes that are much slower than the others, so that they
+/// lose their leaderships, and ends demotions. Runs until dropped.
 pub(super) async fn demote_outliers(node: Arc<Node>) {
     let mut outliers = OutlierDetector::default();
     loop {
@@ -49,7 +52,9 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
     }
 }
 
-/// The quorum leader's task that gives up the leadership while this node is slow or its disk hangs. It pauses its heartbeats, so that the other voters elect a new leader. Runs until dropped, which happens when they have.
+/// The quorum leader's task that gives up the leadership while this node is slow or its disk hangs.
+/// It pauses its heartbeats, so that the other voters elect a new leader. Runs until dropped, which
+/// happens when they have.
 pub(super) async fn step_down_if_slow(node: Arc<Node>) {
     let mut backoff = STEP_DOWN_BACKOFF;
     let should_step_down =

@@ -1,12 +1,15 @@
-//! How a node with an empty data directory finds its cluster, or founds it. It writes nothing meanwhile.
+//! How a node with an empty data directory finds its cluster, or founds it. It writes nothing
+//! meanwhile.
 //!
 //! A node that is not on its own join list only ever joins. One that is may found the cluster:
 //!
-//! - With others on the list, all of them have to answer that they are empty too. Each then names the one with the
-//!   lowest address as the founder, and a node founds only if all name it. So one list never gives two clusters.
+//! - With others on the list, all of them have to answer that they are empty too. Each then names
+//!   the one with the lowest address as the founder, and a node founds only if all name it. So one
+//!   list never gives two clusters.
 //! - Alone on the list, it first listens for [`LISTEN_DURATION`].
 //!
-//! A call from a member shows that the cluster exists. The node then joins through the caller, and never founds.
+//! A call from a member shows that the cluster exists. The node then joins through the caller, and
+//! never founds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +27,8 @@ use crate::ids::NodeId;
 use crate::level::LevelRange;
 use crate::safety::Identity;
 
-/// How long a node asks if it is refused, or if a list without the node itself gives no answer at all.
+/// How long a node asks if it is refused, or if a list without the node itself gives no answer at
+/// all.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The pause between two rounds.
@@ -96,9 +100,12 @@ enum AddressStatus {
 }
 
 impl ClusterDiscovery {
-    /// Prepares a node with an empty data directory to search for its cluster, and starts to serve other nodes' messages.
+    /// Prepares a node with an empty data directory to search for its cluster, and starts to serve
+    /// other nodes' messages.
     ///
-    /// Others reach it at `address`. `join_addresses` is the configured list of nodes without itself. `is_listed` says whether it was on that list, in which case it may found the cluster. `requested_id` is the node id that the operator chose.
+    /// Others reach it at `address`. `join_addresses` is the configured list of nodes without
+    /// itself. `is_listed` says whether it was on that list, in which case it may found the
+    /// cluster. `requested_id` is the node id that the operator chose.
     #[must_use]
     pub fn new(
         env: &Env,
@@ -139,7 +146,9 @@ impl ClusterDiscovery {
         &self.peers.link
     }
 
-    /// Handles a message while this empty node searches for its cluster. Another empty node learns whom this one expects to found the cluster. A call from a member shows that a cluster exists, so its address is remembered.
+    /// Handles a message while this empty node searches for its cluster. Another empty node learns
+    /// whom this one expects to found the cluster. A call from a member shows that a cluster
+    /// exists, so its address is remembered.
     fn handle_message(&self, envelope: Envelope) -> Response {
         let mut state = self.state.lock();
         let reply = match envelope.message {
@@ -157,7 +166,8 @@ impl ClusterDiscovery {
                 if envelope.from.is_some() && is_new && state.callers.len() < CALLERS_MAX {
                     state.callers.push(envelope.address);
                 }
-                // The caller takes this node for an earlier member at its address. `Stopping` tells it that this member is gone.
+                // The caller takes this node for an earlier member at its address. `Stopping` tells
+                // it that this member is gone.
                 Reply::Stopping
             }
         };
@@ -170,7 +180,9 @@ impl ClusterDiscovery {
         self.state.lock().obstacles.clone()
     }
 
-    /// Polls the join addresses until there is a cluster to join, or this node has to found one. Fails after being rejected for too long, or if no address responds and this node may not found a cluster.
+    /// Polls the join addresses until there is a cluster to join, or this node has to found one.
+    /// Fails after being rejected for too long, or if no address responds and this node may not
+    /// found a cluster.
     pub async fn discover(&self) -> Result<DiscoveryOutcome, QuorumError> {
         let started_at = self.env.clock.monotonic();
         let mut last_progress_at = started_at;
@@ -208,7 +220,9 @@ impl ClusterDiscovery {
         }
     }
 
-    /// Records the responses of one poll of the join addresses, and returns whether this node founds the cluster: all others are empty too, and name it as the founder. The founder is the node with the lowest address.
+    /// Records the responses of one poll of the join addresses, and returns whether this node
+    /// founds the cluster: all others are empty too, and name it as the founder. The founder is the
+    /// node with the lowest address.
     ///
     /// A node that is alone on its list first waits for calls from existing members.
     fn should_found_cluster(
@@ -255,12 +269,14 @@ impl ClusterDiscovery {
             && (!empty_nodes.is_empty() || waited >= LISTEN_DURATION)
     }
 
-    /// Sends a join request to the join list, to members that have called, and to the leaders that they name. Returns the first admission, or else the status of each address.
+    /// Sends a join request to the join list, to members that have called, and to the leaders that
+    /// they name. Returns the first admission, or else the status of each address.
     async fn poll_addresses(&self) -> Result<Admission, BTreeMap<String, AddressStatus>> {
         let mut addresses = self.join_addresses.clone();
         {
             let state = self.state.lock();
-            // Only a node on its own join list could found a second cluster, so only that one follows callers.
+            // Only a node on its own join list could found a second cluster, so only that one
+            // follows callers.
             if state.is_listed {
                 addresses.extend(state.callers.iter().cloned());
             }
@@ -334,6 +350,6 @@ impl AddressStatus {
     }
 }
 
-/// How long a node that believes to be alone listens for members of a cluster, if it has reason to doubt. They call at
-/// least once in 1.3 s.
+/// How long a node that believes to be alone listens for members of a cluster, if it has reason to
+/// doubt. They call at least once in 1.3 s.
 pub(super) const LISTEN_DURATION: Duration = Duration::from_secs(2);

@@ -1,11 +1,12 @@
 //! What a follower does: it watches the leader, and replaces it when it is lost.
 //!
-//! A leader is lost if its process is gone (its connection closes and its address refuses a new one) or if
-//! it is silent for [`LEADER_TIMEOUT`]. Before a voter stands for election, it asks the others whether
-//! they would elect it ([`Message::PreVote`]). So a node that alone lost the leader disturbs nobody.
+//! A leader is lost if its process is gone (its connection closes and its address refuses a new
+//! one) or if it is silent for [`LEADER_TIMEOUT`]. Before a voter stands for election, it asks the
+//! others whether they would elect it ([`Message::PreVote`]). So a node that alone lost the leader
+//! disturbs nobody.
 //!
-//! It then has the votes stored by the voters before openraft asks for them. openraft waits for a vote
-//! only for a fixed time, which a busy disk may exceed again and again.
+//! It then has the votes stored by the voters before openraft asks for them. openraft waits for a
+//! vote only for a fixed time, which a busy disk may exceed again and again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use super::node::{Leadership, Node};
 use super::peers::PeerError;
 use crate::ids::NodeId;
 
-/// How long voters wait for the winner of an election before the next one, and at most as long again.
+/// How long voters wait for the winner of an election before the next one, and at most as long
+/// again.
 const ELECTION_WAIT: Duration = Duration::from_millis(250);
 
 /// The pause between two attempts.
@@ -35,7 +37,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a voter may take to store its vote.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The loop of a Raft follower: watches the leader, and runs for election or searches for a new one when it is lost. Runs until dropped, which happens when `leadership` changes.
+/// The loop of a Raft follower: watches the leader, and runs for election or searches for a new one
+/// when it is lost. Runs until dropped, which happens when `leadership` changes.
 pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
     node.contact.reset_leader_timer();
     loop {
@@ -49,7 +52,8 @@ pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
         }
 
         if node.is_unfit_to_lead() {
-            // A slow node lets others go first. It still stands if nobody else wins, because it may have the longest log.
+            // A slow node lets others go first. It still stands if nobody else wins, because it may
+            // have the longest log.
             env::clock::sleep(ELECTION_WAIT).await;
         }
 
@@ -69,7 +73,8 @@ pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
     }
 }
 
-/// Returns when the quorum's leader is lost: it has timed out, or nothing listens at its address. Checks the latter whenever the connection closes.
+/// Returns when the quorum's leader is lost: it has timed out, or nothing listens at its address.
+/// Checks the latter whenever the connection closes.
 async fn watch_leader(node: &Node, leader: NodeId) {
     let mut backoff = RETRY_BACKOFF;
     while !node.contact.is_leader_lost(LEADER_TIMEOUT) {
@@ -96,7 +101,8 @@ async fn watch_leader(node: &Node, leader: NodeId) {
 
 /// Starts a Raft election if a majority of the voters grants a pre-vote. Returns whether it did.
 ///
-/// The voters store their votes before openraft asks for them, because openraft's fixed timeout can be too short for a busy disk.
+/// The voters store their votes before openraft asks for them, because openraft's fixed timeout can
+/// be too short for a busy disk.
 async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     let last_log_id = node.last_log_id();
     // While this guard lives, the node grants pre-votes only to better candidates.
@@ -122,7 +128,8 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
         node: node.id,
         committed: false,
     };
-    // A voter that has a higher vote counts too. Only an election raises this node's term, so otherwise the node with the longest log could stay behind in terms for ever.
+    // A voter that has a higher vote counts too. Only an election raises this node's term, so
+    // otherwise the node with the longest log could stay behind in terms for ever.
     let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: peer_vote, .. } if *granted || *peer_vote > vote);
     if !majority_agrees(
         node,
@@ -146,8 +153,8 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     node.raft.trigger().elect().await.is_ok()
 }
 
-/// Whether this node is still in the same term, and does not lead. openraft reports a win only once the vote is stored,
-/// so a node with a slow disk would otherwise stand against itself.
+/// Whether this node is still in the same term, and does not lead. openraft reports a win only once
+/// the vote is stored, so a node with a slow disk would otherwise stand against itself.
 async fn is_still_follower_in_term(node: &Node, leadership: Leadership) -> bool {
     let check = node.raft.with_raft_state(move |state| {
         state.vote_ref().leader_id().term == leadership.term && !state.server_state.is_leader()
@@ -155,7 +162,8 @@ async fn is_still_follower_in_term(node: &Node, leadership: Leadership) -> bool 
     check.await.unwrap_or(false)
 }
 
-/// Sends `message` to all voters, and returns whether a majority `agrees`, this node included. During a membership change, that needs a majority of both voter sets.
+/// Sends `message` to all voters, and returns whether a majority `agrees`, this node included.
+/// During a membership change, that needs a majority of both voter sets.
 async fn majority_agrees(
     node: &Arc<Node>,
     message: &Message,
@@ -196,7 +204,8 @@ async fn majority_agrees(
     }
 }
 
-/// Searches for the quorum's leader by greeting all known nodes, or the configured join addresses if none responds. Then greets the leader that they name.
+/// Searches for the quorum's leader by greeting all known nodes, or the configured join addresses
+/// if none responds. Then greets the leader that they name.
 pub(super) async fn search_leader(node: &Arc<Node>) {
     let mut requests = JoinSet::new();
     for other in node.other_nodes() {
@@ -229,7 +238,8 @@ pub(super) async fn search_leader(node: &Arc<Node>) {
     }
 }
 
-/// If `reply` names the quorum's leader, records its address and sends it a `Hello`, so that it knows where this node is.
+/// If `reply` names the quorum's leader, records its address and sends it a `Hello`, so that it
+/// knows where this node is.
 async fn greet_leader(node: &Arc<Node>, reply: Reply) {
     if let Reply::Leader(Some((leader, address))) = reply
         && leader != node.id

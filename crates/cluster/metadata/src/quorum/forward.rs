@@ -25,7 +25,8 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 const LATE_RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
 impl Node {
-    /// Forwards all `pending` operations to the quorum's leader, and waits until their changes are replayed here. Those that may be retried stay in `pending`.
+    /// Forwards all `pending` operations to the quorum's leader, and waits until their changes are
+    /// replayed here. Those that may be retried stay in `pending`.
     pub(super) async fn forward(
         &self,
         leader: NodeId,
@@ -83,7 +84,8 @@ impl Node {
         retry_reason.map_or(Ok(()), |reason| Err(AttemptError::Retriable(reason)))
     }
 
-    /// Sends one operation to the quorum's leader. Returns its outcome, and the metadata version that includes it.
+    /// Sends one operation to the quorum's leader. Returns its outcome, and the metadata version
+    /// that includes it.
     async fn forward_one(
         &self,
         leader: NodeId,
@@ -110,7 +112,8 @@ impl Node {
         }
     }
 
-    /// Returns shortly after `leader` is lost or no longer leads the quorum. The delay lets a late response still arrive.
+    /// Returns shortly after `leader` is lost or no longer leads the quorum. The delay lets a late
+    /// response still arrive.
     async fn wait_for_leader_change(&self, leader: NodeId) {
         while self.leadership().leader == Some(leader)
             && !self.contact.is_leader_lost(LEADER_TIMEOUT)

@@ -2,8 +2,9 @@
 //!
 //! A message for another node or another cluster is refused.
 //!
-//! A node that cannot rely on its data directory may have forgotten whom it voted for. It votes for nobody, and accepts entries
-//! only from a leader that a majority of the others has followed since this process began.
+//! A node that cannot rely on its data directory may have forgotten whom it voted for. It votes for
+//! nobody, and accepts entries only from a leader that a majority of the others has followed since
+//! this process began.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,8 @@ use crate::operation::Operation;
 
 /// Handles a quorum message from another node, unless it is meant for another node or cluster.
 ///
-/// A response to a member carries this node's cluster identity, and the counters by which nodes recognize an old copy of a data directory.
+/// A response to a member carries this node's cluster identity, and the counters by which nodes
+/// recognize an old copy of a data directory.
 pub(super) async fn handle_message(
     node: Arc<Node>,
     envelope: Envelope,
@@ -48,7 +50,8 @@ pub(super) async fn handle_message(
             }
             .without_sender_state();
         }
-        // An operator has recovered the cluster without the sender. The identity in the response tells it to halt.
+        // An operator has recovered the cluster without the sender. The identity in the response
+        // tells it to halt.
         ClusterMatch::LeftBehind => Reply::Rejected {
             reason: "the cluster was recovered without it".to_owned(),
         },
@@ -65,7 +68,8 @@ pub(super) async fn handle_message(
     reply.with_sender_state(node.data_dir.sender_state())
 }
 
-/// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
+/// Checks whether the sender of a message belongs to this cluster. If so, records its address and
+/// that it is alive.
 fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
     let sender_state = Some(&envelope.sender_state);
     // A node that has no id yet wants to join, so it belongs to no other cluster.
@@ -82,7 +86,8 @@ fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
     cluster_match
 }
 
-/// The reason to reject a message: it is for another node or cluster, or its sender uses an id that is taken. `None` if it is valid.
+/// The reason to reject a message: it is for another node or cluster, or its sender uses an id that
+/// is taken. `None` if it is valid.
 fn rejection_reason(node: &Node, envelope: &Envelope) -> Option<String> {
     let local_cluster = node.peers.addresses.cluster_id();
     let sender_cluster = &envelope.cluster_id;
@@ -124,8 +129,9 @@ fn rejection_reason(node: &Node, envelope: &Envelope) -> Option<String> {
     Some(format!("this is node {}, not node {to}", node.id))
 }
 
-/// Handles a call from a node of another cluster, and returns the reason to give it. If the caller takes this node for a member,
-/// logs advice for the operator, or halts if this node has founded its own cluster by mistake.
+/// Handles a call from a node of another cluster, and returns the reason to give it. If the caller
+/// takes this node for a member, logs advice for the operator, or halts if this node has founded
+/// its own cluster by mistake.
 fn handle_foreign_cluster(node: &Node, envelope: &Envelope) -> String {
     let dir = node.data_dir.path.display();
     let caller = &envelope.address;
@@ -156,7 +162,8 @@ fn handle_foreign_cluster(node: &Node, envelope: &Envelope) -> String {
     )
 }
 
-/// Carries out a message from a node of this cluster: a Raft RPC, a heartbeat, a step of joining, or a forwarded operation.
+/// Carries out a message from a node of this cluster: a Raft RPC, a heartbeat, a step of joining,
+/// or a forwarded operation.
 async fn dispatch_message(
     node: &Arc<Node>,
     envelope: &Envelope,
@@ -280,9 +287,12 @@ async fn dispatch_message(
     })
 }
 
-/// Halts the node if the Raft leader lacks an entry that is committed here. That shows if one of the leader's `log_ids` cannot be in the same log as that entry. A leader whose `vote` is outdated proves nothing.
+/// Halts the node if the Raft leader lacks an entry that is committed here. That shows if one of
+/// the leader's `log_ids` cannot be in the same log as that entry. A leader whose `vote` is
+/// outdated proves nothing.
 ///
-/// This happens when a node runs from an old copy of its disk. openraft assumes that it cannot, and would mix the two histories.
+/// This happens when a node runs from an old copy of its disk. openraft assumes that it cannot, and
+/// would mix the two histories.
 pub(super) fn check_history(
     node: &Node,
     vote: WireVote,
@@ -327,8 +337,8 @@ fn storage_error(error: &impl std::fmt::Display) -> QuorumError {
     }
 }
 
-/// Answers a ping. If it comes from the current or a newer leader, also corrects this node's clock and extends its *contact*: the time
-/// for which it may trust that the cluster has not fenced it.
+/// Answers a ping. If it comes from the current or a newer leader, also corrects this node's clock
+/// and extends its *contact*: the time for which it may trust that the cluster has not fenced it.
 ///
 /// Fails if this node can no longer follow, so that it does not look as if it did.
 async fn handle_ping(
@@ -345,11 +355,12 @@ async fn handle_ping(
         // Before the contact begins, so that a starting node serves nobody with a wrong time.
         node.clock.apply_sync(node.id, clock_sync);
 
-        // Also before the contact is extended: coordinators here must serve no reads until this node has the leader's metadata version.
+        // Also before the contact is extended: coordinators here must serve no reads until this
+        // node has the leader's metadata version.
         node.record_peer_version(ping.version);
 
-        // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
-        // ping that was delayed extends nothing.
+        // The echo returns this node's clock reading from the last pong that the leader has seen.
+        // The contact counts from then, so a ping that was delayed extends nothing.
         node.contact
             .record_pinging_leader((ping.term, from), ping.echo);
         node.contact.record_ping(ping.echo, ping.version, version);
@@ -367,7 +378,8 @@ async fn handle_ping(
     Ok(Reply::Pong(pong, node.clock.read()))
 }
 
-/// Answers a Raft pre-vote: whether this voter would elect `candidate` now, whose log ends with `candidate_last`. It would not while it still has a leader.
+/// Answers a Raft pre-vote: whether this voter would elect `candidate` now, whose log ends with
+/// `candidate_last`. It would not while it still has a leader.
 fn grants_pre_vote(
     node: &Node,
     candidate: Option<NodeId>,
@@ -384,7 +396,8 @@ fn grants_pre_vote(
     };
 
     let local_last = node.last_log_id();
-    // If two candidates ask each other, the one with the shorter log, or else the lower id, gives way.
+    // If two candidates ask each other, the one with the shorter log, or else the lower id, gives
+    // way.
     let gives_way =
         !node.candidacy.is_active() || (candidate_last, candidate) > (local_last, Some(node.id));
     !has_leader
@@ -394,7 +407,8 @@ fn grants_pre_vote(
         && node.check_running().is_ok()
 }
 
-/// Carries out an operation that another node has forwarded to this leader. After the removal of a broker, also waits until that is no voter.
+/// Carries out an operation that another node has forwarded to this leader. After the removal of a
+/// broker, also waits until that is no voter.
 async fn handle_forwarded_operation(
     node: &Node,
     operation: &Operation,

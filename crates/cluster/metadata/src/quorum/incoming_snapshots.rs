@@ -13,7 +13,9 @@ use crate::files::snapshot;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 
 impl IncomingSnapshot {
-    /// Receives one chunk of a Raft snapshot from the leader, and installs the snapshot after the last one. Returns this node's vote, which is higher than the sender's if that no longer leads.
+    /// Receives one chunk of a Raft snapshot from the leader, and installs the snapshot after the
+    /// last one. Returns this node's vote, which is higher than the sender's if that no longer
+    /// leads.
     pub(super) async fn receive_chunk(
         &self,
         node: &Node,
@@ -55,7 +57,8 @@ impl IncomingSnapshot {
             meta.last_log_id.map(WireLogId::from).into_iter(),
         )?;
 
-        // A heartbeat stores the leader's vote. After a crash, a snapshot of a later term than the vote would count as damage.
+        // A heartbeat stores the leader's vote. After a crash, a snapshot of a later term than the
+        // vote would count as damage.
         let heartbeat = AppendEntriesRequest {
             vote: Vote::from(vote),
             prev_log_id: None,
@@ -69,8 +72,8 @@ impl IncomingSnapshot {
             return Ok(WireVote::from(&local_vote));
         }
 
-        // openraft drops the log while it still installs the snapshot, so the file has to be there first. On a full
-        // disk, the leader sends it again.
+        // openraft drops the log while it still installs the snapshot, so the file has to be there
+        // first. On a full disk, the leader sends it again.
         let content = node
             .snapshots
             .store(meta.last_log_id, content)

@@ -1,8 +1,9 @@
 //! How the leader makes a node a member of its cluster.
 //!
-//! The node first asks for the cluster's id and an id of its own, before it writes anything ([`super::discovery`]).
-//! Then it starts and introduces itself, and the leader adds it as a member without a vote. A node that
-//! was removed or was only half added introduces itself again at its next start.
+//! The node first asks for the cluster's id and an id of its own, before it writes anything
+//! ([`super::discovery`]). Then it starts and introduces itself, and the leader adds it as a member
+//! without a vote. A node that was removed or was only half added introduces itself again at its
+//! next start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::level::{Level, LevelRange};
 /// How long a majority may take to accept a new member.
 const ADD_LEARNER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handles the request of an empty node at `address` to join the cluster. Rejects it unless the `levels` that it supports include the cluster's metadata version.
+/// Handles the request of an empty node at `address` to join the cluster. Rejects it unless the
+/// `levels` that it supports include the cluster's metadata version.
 ///
 /// Without a `requested_id`, it gets the id of the member that had this address, or a new one.
 pub(super) fn handle_join_request(
@@ -48,7 +50,8 @@ pub(super) fn handle_join_request(
     )
 }
 
-/// Picks an id for a new node, or checks the one that its operator chose. A node that is not an up-to-date leader refers to the leader instead.
+/// Picks an id for a new node, or checks the one that its operator chose. A node that is not an
+/// up-to-date leader refers to the leader instead.
 fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
     let last_applied = node.raft.data_metrics().borrow().last_applied;
@@ -89,7 +92,8 @@ fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     }
 }
 
-/// Handles a node's greeting. The quorum's leader adds it as a Raft learner if it is no member yet; any other node refers to the leader.
+/// Handles a node's greeting. The quorum's leader adds it as a Raft learner if it is no member yet;
+/// any other node refers to the leader.
 pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> Reply {
     if !node.leadership().is_leader {
         return Reply::Leader(node.known_leader());
@@ -121,7 +125,8 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
     Reply::Ack
 }
 
-/// Whether this node has replayed all metadata that the leader had at its last ping. A leader needs a majority, and must have replayed its whole log.
+/// Whether this node has replayed all metadata that the leader had at its last ping. A leader needs
+/// a majority, and must have replayed its whole log.
 pub(super) fn is_up_to_date(node: &Node) -> bool {
     let leadership = node.leadership();
     let version = node.published.image().version();
@@ -137,8 +142,9 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
             .is_some_and(|leader_version| version >= leader_version)
 }
 
-/// Whether the leader has lately heard from every other broker that counts as alive. A starting node waits for that before it
-/// registers: after a power cut, it would otherwise leave the in-sync sets to a machine that stays off.
+/// Whether the leader has lately heard from every other broker that counts as alive. A starting
+/// node waits for that before it registers: after a power cut, it would otherwise leave the in-sync
+/// sets to a machine that stays off.
 pub(super) fn has_leader_heard_all_brokers(node: &Node) -> bool {
     let status = node.status();
     let image = node.published.image();

@@ -1,4 +1,5 @@
-//! The latencies that this node has measured, and those that others have reported. Each lock is held for a look-up.
+//! The latencies that this node has measured, and those that others have reported. Each lock is
+//! held for a look-up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ struct ReceivedReport {
 }
 
 impl LatencyStats {
-    /// This node's latencies, by which the cluster finds slow nodes: the stall and sync times of its slowest disk, how late its timers fire, and its quickest round trip to a voter.
+    /// This node's latencies, by which the cluster finds slow nodes: the stall and sync times of
+    /// its slowest disk, how late its timers fire, and its quickest round trip to a voter.
     pub(super) fn local(&self, now: Duration) -> Latencies {
         let round_trip = self
             .round_trips

@@ -1,5 +1,5 @@
-//! What the leader does by itself: it keeps sessions with all nodes, fences those that are lost, gives
-//! nodes a vote, upgrades the cluster, and has the controller spread replicas and leaders.
+//! What the leader does by itself: it keeps sessions with all nodes, fences those that are lost,
+//! gives nodes a vote, upgrades the cluster, and has the controller spread replicas and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,9 @@ const UNREGISTERED_MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest time between two rounds of [`Operation::Reconcile`].
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The loop of the quorum's leader: pings all nodes, fences lost brokers, changes the voters, and runs the controller's periodic maintenance. Runs until dropped. `old_leader` is the leader before this one.
+/// The loop of the quorum's leader: pings all nodes, fences lost brokers, changes the voters, and
+/// runs the controller's periodic maintenance. Runs until dropped. `old_leader` is the leader
+/// before this one.
 pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Option<NodeId>) {
     node.data_dir.start_serving();
     let started_at = node.contact.now();
@@ -156,7 +158,8 @@ enum FinishedTask {
     Reconciled(u64),
 }
 
-/// The last run of [`Operation::Reconcile`]. That decides by the image alone, so it is submitted only after changes.
+/// The last run of [`Operation::Reconcile`]. That decides by the image alone, so it is submitted
+/// only after changes.
 struct LastReconcile {
     finished_at: Duration,
     version: u64,
@@ -174,7 +177,8 @@ impl LastReconcile {
     }
 }
 
-/// The highest metadata version level that all nodes support, if the cluster is below it. `None` while any node does not respond.
+/// The highest metadata version level that all nodes support, if the cluster is below it. `None`
+/// while any node does not respond.
 fn upgradable_level(node: &Node) -> Option<Level> {
     let now = node.contact.now();
     let current = node.published.image().level();
@@ -193,7 +197,8 @@ fn upgradable_level(node: &Node) -> Option<Level> {
         .filter(|level| *level > current)
 }
 
-/// The unfenced brokers whose sessions have expired, with their broker epochs. Empty while this leader has no majority: then it may be the one that is cut off.
+/// The unfenced brokers whose sessions have expired, with their broker epochs. Empty while this
+/// leader has no majority: then it may be the one that is cut off.
 fn lost_brokers(node: &Node) -> Vec<(NodeId, i64)> {
     if node.contact.is_lost() {
         return Vec::new();
@@ -214,7 +219,8 @@ fn lost_brokers(node: &Node) -> Vec<(NodeId, i64)> {
         .collect()
 }
 
-/// Fences a broker whose session has expired; `epoch` is its broker epoch. After a failure it pauses, so that the caller does not retry at once.
+/// Fences a broker whose session has expired; `epoch` is its broker epoch. After a failure it
+/// pauses, so that the caller does not retry at once.
 async fn fence(node: &Node, lost_node: NodeId, epoch: i64) {
     let problem = if node.reports_hung_disk(lost_node) {
         "has a hung disk"
@@ -236,7 +242,8 @@ async fn fence(node: &Node, lost_node: NodeId, epoch: i64) {
 
 type Change = ChangeMembers<NodeId, super::types::Voter>;
 
-/// The change of the Raft membership that is due, if any: it finishes an interrupted change, replaces voters, or drops learners that have left the cluster.
+/// The change of the Raft membership that is due, if any: it finishes an interrupted change,
+/// replaces voters, or drops learners that have left the cluster.
 fn due_membership_change(node: &Node) -> Option<Change> {
     let metrics = node.raft.metrics();
     let metrics = metrics.borrow();
@@ -259,7 +266,8 @@ fn due_membership_change(node: &Node) -> Option<Change> {
         removed.clone()
     };
     let has_left = |id: NodeId| {
-        // Its directories stay in the image. The leader that removed it may have died before it took its vote.
+        // Its directories stay in the image. The leader that removed it may have died before it
+        // took its vote.
         let was_registered = !image.directories(id).is_empty();
         let silence_max = if was_registered {
             SESSION_TIMEOUT
@@ -311,7 +319,8 @@ fn due_membership_change(node: &Node) -> Option<Change> {
     (!departed.is_empty()).then_some(ChangeMembers::RemoveNodes(departed))
 }
 
-/// Proposes a change of the quorum's members. After a failure it pauses, so that the caller does not retry at once.
+/// Proposes a change of the quorum's members. After a failure it pauses, so that the caller does
+/// not retry at once.
 async fn change_members(node: &Node, change: Change) {
     tracing::info!(?change, "the members of the metadata quorum change");
     if let Err(error) = node

@@ -1,7 +1,8 @@
 //! Decides which nodes vote. Pure functions.
 //!
-//! An even number of voters survives no more failures than one less. So there is one voter until the cluster has three
-//! members, three until five can vote, and five from then on. They are spread over the racks.
+//! An even number of voters survives no more failures than one less. So there is one voter until
+//! the cluster has three members, three until five can vote, and five from then on. They are spread
+//! over the racks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +28,8 @@ pub(super) struct VoterCandidate<'a> {
     pub(super) silent_for: Duration,
 }
 
-/// The voters that the Raft quorum should have: an odd number, spread over racks. `None` if they are the current ones, or too few of them are ready to commit.
+/// The voters that the Raft quorum should have: an odd number, spread over racks. `None` if they
+/// are the current ones, or too few of them are ready to commit.
 ///
 /// `members` does not include nodes that have left the cluster, which the leader may have done too.
 pub(super) fn desired_voters(
@@ -36,12 +38,14 @@ pub(super) fn desired_voters(
     members: &[VoterCandidate<'_>],
 ) -> Option<BTreeSet<NodeId>> {
     let is_voter = |member: &VoterCandidate<'_>| voters.contains(&member.node);
-    // A current voter stays a candidate even if it is silent, because that does no more harm than a missing one.
+    // A current voter stays a candidate even if it is silent, because that does no more harm than a
+    // missing one.
     let mut candidates: Vec<&VoterCandidate<'_>> = members
         .iter()
         .filter(|member| member.is_ready || is_voter(member))
         .collect();
-    // A single voter is a single point of failure, so three members are three voters as soon as two of them run.
+    // A single voter is a single point of failure, so three members are three voters as soon as two
+    // of them run.
     if candidates.len() == 2 {
         candidates.extend(
             members
@@ -79,7 +83,8 @@ pub(super) fn desired_voters(
     (can_commit && desired != *voters).then_some(desired)
 }
 
-/// The latest time at which a majority of each voter set was known to follow the leader, if there is one. There are two sets during a membership change.
+/// The latest time at which a majority of each voter set was known to follow the leader, if there
+/// is one. There are two sets during a membership change.
 pub(super) fn last_majority_time(
     voter_sets: &[BTreeSet<NodeId>],
     followed_at: impl Fn(NodeId) -> Option<Duration>,

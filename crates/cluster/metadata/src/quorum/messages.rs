@@ -1,7 +1,8 @@
 //! What nodes say to each other about the quorum. Each message is a request on the link.
 //!
-//! Entries travel as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold in transit
-//! too. The types are our own: openraft's may change with its versions.
+//! Entries travel as a frame of the log and snapshots as pieces of the file, so that their
+//! checksums and limits hold in transit too. The types are our own: openraft's may change with its
+//! versions.
 
 use bytes::Bytes;
 use link::{Effect, Rejection, Request, TrafficClass};
@@ -47,12 +48,14 @@ impl Request for Envelope {
     const NAME: &'static str = "quorum";
     type Response = Response;
 
-    /// Classifies the message for the RPC layer between nodes. A fenced node may send a `Read` or a `Conditional` message, and both may be retried.
+    /// Classifies the message for the RPC layer between nodes. A fenced node may send a `Read` or a
+    /// `Conditional` message, and both may be retried.
     fn effect(&self) -> Effect {
         match &self.message {
             Message::Submit(operation) => operation.effect(),
             Message::PreVote { .. } | Message::Probe => Effect::Read,
-            // All others name their Raft term or are safe to repeat, and a fenced node needs them to rejoin.
+            // All others name their Raft term or are safe to repeat, and a fenced node needs them
+            // to rejoin.
             _ => Effect::Conditional,
         }
     }
@@ -147,7 +150,8 @@ pub(super) enum Reply {
         node: NodeId,
         identity: Option<Identity>,
     },
-    /// To `JoinRequest`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
+    /// To `JoinRequest`: the receiver's data directory is empty too. `founder` is the address of
+    /// the node that it waits for.
     Empty {
         address: String,
         process: u128,
@@ -276,7 +280,8 @@ impl From<WireLogId> for LogId {
 }
 
 impl From<QuorumError> for ForwardError {
-    /// Converts the leader's error for the node that has forwarded the operation. An error that does not prove that nothing was changed becomes `Unconfirmed`.
+    /// Converts the leader's error for the node that has forwarded the operation. An error that
+    /// does not prove that nothing was changed becomes `Unconfirmed`.
     fn from(error: QuorumError) -> ForwardError {
         let to_u64 = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
         match error {

@@ -1,4 +1,5 @@
-//! Measures this node's latencies, and exchanges them with each voter. So a new leader knows them from the start.
+//! Measures this node's latencies, and exchanges them with each voter. So a new leader knows them
+//! from the start.
 //!
 //! Nothing here needs a disk. A node that is alone has no timer.
 
@@ -20,7 +21,8 @@ use crate::placement_control::ServiceState;
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Node {
-    /// The latencies of a node: measured if it is this one, and otherwise from its last report. `None` without a recent report.
+    /// The latencies of a node: measured if it is this one, and otherwise from its last report.
+    /// `None` without a recent report.
     pub(super) fn latencies_of(&self, node: NodeId) -> Option<Latencies> {
         let now = self.contact.now();
         if node == self.id {
@@ -54,7 +56,8 @@ impl Node {
         self.is_hung(self.id) || self.published.image().demotion(self.id).is_some()
     }
 
-    /// Collects the latencies and the state of all voters and registered brokers, so that slow ones can be found by comparison.
+    /// Collects the latencies and the state of all voters and registered brokers, so that slow ones
+    /// can be found by comparison.
     pub(super) fn compare_latencies(&self) -> LatencyComparison {
         let image = self.published.image();
         // The image of a starting node may lack members.
@@ -81,7 +84,9 @@ impl Node {
     }
 }
 
-/// Exchanges latency reports with each voter periodically, so that any quorum leader can find slow nodes. Also measures how late the timer fires, which shows a lack of CPU time. Runs until dropped.
+/// Exchanges latency reports with each voter periodically, so that any quorum leader can find slow
+/// nodes. Also measures how late the timer fires, which shows a lack of CPU time. Runs until
+/// dropped.
 pub(super) async fn run(node: Arc<Node>) {
     let mut exchanges = JoinSet::supervised(&node.env.supervisor);
     let mut in_flight = Vec::new();
@@ -102,7 +107,8 @@ pub(super) async fn run(node: Arc<Node>) {
             }
         }
 
-        // The pause is random, because a regular timer could keep step with a CPU quota and never be late.
+        // The pause is random, because a regular timer could keep step with a CPU quota and never
+        // be late.
         let pause = REPORT_INTERVAL / 2 + node.jitter(REPORT_INTERVAL);
         let due = node.contact.now() + pause;
         sleep(pause).await;
@@ -111,7 +117,8 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Exchanges latency reports with `voter`, and records the round trip. Returns `voter`, so that the caller knows which exchange has ended.
+/// Exchanges latency reports with `voter`, and records the round trip. Returns `voter`, so that the
+/// caller knows which exchange has ended.
 ///
 /// A missing response is not recorded: the voter may be down, which says nothing about this node.
 async fn exchange_latencies(node: Arc<Node>, voter: NodeId) -> NodeId {

@@ -1,8 +1,8 @@
 //! Sends openraft's requests to other nodes.
 //!
-//! openraft would repeat a request after a fixed time. Here a request may take as long as a slow disk
-//! needs, because the leader knows from its pings that the node still runs. A node that has taken entries
-//! already answers at once when they come again.
+//! openraft would repeat a request after a fixed time. Here a request may take as long as a slow
+//! disk needs, because the leader knows from its pings that the node still runs. A node that has
+//! taken entries already answers at once when they come again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::files::segment;
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
 
-/// How long a node may take to store entries or a piece of a snapshot. After that, the connection may be
-/// dead without a sign, and the request is repeated on another one.
+/// How long a node may take to store entries or a piece of a snapshot. After that, the connection
+/// may be dead without a sign, and the request is repeated on another one.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to install a snapshot.
@@ -75,7 +75,9 @@ fn unexpected_reply() -> Unreachable {
     ))
 }
 
-/// Converts the vote in a voter's response for openraft. A node collects votes before openraft starts an election, so a voter can hold a later vote for this very node. openraft would adopt that vote and go on leading without having won its term, so such a vote is attributed to nobody.
+/// Converts the vote in a voter's response for openraft. A node collects votes before openraft
+/// starts an election, so a voter can hold a later vote for this very node. openraft would adopt
+/// that vote and go on leading without having won its term, so such a vote is attributed to nobody.
 fn response_vote(local_vote: WireVote, peer_vote: WireVote) -> Vote {
     if peer_vote.node == local_vote.node && peer_vote.term > local_vote.term {
         return Vote::new(peer_vote.term, NOBODY);
@@ -125,7 +127,8 @@ impl RaftNetwork<Types> for RaftClient {
         Err(unexpected_reply().into())
     }
 
-    /// Sends a snapshot in chunks. Stops early if the receiver has a higher vote, because this node then no longer leads.
+    /// Sends a snapshot in chunks. Stops early if the receiver has a higher vote, because this node
+    /// then no longer leads.
     async fn full_snapshot(
         &mut self,
         vote: Vote,

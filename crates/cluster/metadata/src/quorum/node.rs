@@ -63,9 +63,11 @@ pub(super) struct Node {
     pub(super) defaults: ControllerDefaults,
     /// See [`super::QuorumConfig::expects_others`].
     pub(super) expects_others: bool,
-    /// The monotonic time until which this node's cluster counts as new. `None` if it was established before this start.
+    /// The monotonic time until which this node's cluster counts as new. `None` if it was
+    /// established before this start.
     pub(super) probation_end: Option<Duration>,
-    /// The address of the last node of another cluster that took this one for a member, and when it did.
+    /// The address of the last node of another cluster that took this one for a member, and when it
+    /// did.
     pub(super) foreign_caller: Mutex<Option<(String, Duration)>>,
     /// Members that were unregistered while this node led.
     pub(super) removed_members: Mutex<BTreeSet<NodeId>>,
@@ -122,7 +124,8 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// Reads the term, the leader and this node's role from openraft's metrics. This node counts as the leader only while it is in the leader state.
+    /// Reads the term, the leader and this node's role from openraft's metrics. This node counts as
+    /// the leader only while it is in the leader state.
     pub(super) fn of(metrics: &ServerMetrics) -> Leadership {
         let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
         Leadership {
@@ -144,8 +147,8 @@ impl Node {
         Leadership::of(&self.raft.server_metrics().borrow())
     }
 
-    /// Whether this node has to assume that it founded its cluster by mistake, if another cluster takes it for a member. A cluster
-    /// that has ever had a second node never does.
+    /// Whether this node has to assume that it founded its cluster by mistake, if another cluster
+    /// takes it for a member. A cluster that has ever had a second node never does.
     pub(super) fn yields_to_other_cluster(&self) -> bool {
         let is_new = self
             .probation_end
@@ -221,8 +224,8 @@ impl Node {
             .any(|voter| voter == node)
     }
 
-    /// If this node leads, removes a node that has just been unregistered from the voters. Waits for that up to
-    /// [`VOTER_REMOVAL_TIMEOUT`].
+    /// If this node leads, removes a node that has just been unregistered from the voters. Waits
+    /// for that up to [`VOTER_REMOVAL_TIMEOUT`].
     pub(super) async fn remove_voter(&self, removed: NodeId) {
         if !self.leadership().is_leader
             || self.other_nodes().is_empty()
@@ -253,7 +256,8 @@ impl Node {
         Some((leader, self.peers.address(leader)?))
     }
 
-    /// Queues an operation for the controller, and waits for its outcome and the metadata version that includes it. `validity` limits how late the operation may still take effect.
+    /// Queues an operation for the controller, and waits for its outcome and the metadata version
+    /// that includes it. `validity` limits how late the operation may still take effect.
     async fn enqueue(
         &self,
         operation: Operation,
@@ -282,7 +286,8 @@ impl Node {
         self.peers.link.validity(OPERATION_TIMEOUT)
     }
 
-    /// Queues an operation for the controller, and waits for its outcome. After the removal of a node, also waits until that is no voter.
+    /// Queues an operation for the controller, and waits for its outcome. After the removal of a
+    /// node, also waits until that is no voter.
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let validity = self.validity();
         let removed = match *operation.without_user() {
@@ -292,7 +297,8 @@ impl Node {
             )) => Some(node),
             _ => None,
         };
-        // While this node is fenced for its shutdown, other nodes do not announce new metadata versions to it. The lock keeps its coordinators from serving stale reads meanwhile.
+        // While this node is fenced for its shutdown, other nodes do not announce new metadata
+        // versions to it. The lock keeps its coordinators from serving stale reads meanwhile.
         let _shutdown_guard = match operation {
             Operation::ControlledShutdown { node, .. } if node == self.id => {
                 Some(self.announcements.shutdown_lock.write().await)
@@ -307,8 +313,9 @@ impl Node {
         Ok(outcome)
     }
 
-    /// Submits an operation that this node wants as the leader. It is never forwarded: if another node leads by now, that one has
-    /// its own knowledge of the other nodes, so the operation fails.
+    /// Submits an operation that this node wants as the leader. It is never forwarded: if another
+    /// node leads by now, that one has its own knowledge of the other nodes, so the operation
+    /// fails.
     pub(super) async fn submit_as_leader(
         &self,
         operation: Operation,
@@ -319,7 +326,9 @@ impl Node {
             .0)
     }
 
-    /// Submits an operation that only this node may decide, as the quorum's leader. Returns its outcome, and the metadata version that includes it. `validity` limits how late it may still take effect.
+    /// Submits an operation that only this node may decide, as the quorum's leader. Returns its
+    /// outcome, and the metadata version that includes it. `validity` limits how late it may still
+    /// take effect.
     pub(super) async fn submit_as_leader_with(
         &self,
         operation: Operation,
@@ -353,7 +362,8 @@ impl Node {
         limit * u32::from(u16::from_be_bytes([low, high])) / u32::from(u16::MAX)
     }
 
-    /// Reports the quorum as this node sees it. A follower lists the members that the leader last told it about.
+    /// Reports the quorum as this node sees it. A follower lists the members that the leader last
+    /// told it about.
     pub(super) fn status(&self) -> QuorumStatus {
         let leadership = self.leadership();
         let members = if leadership.is_leader {
@@ -420,7 +430,9 @@ pub(super) struct Submission {
 }
 
 impl Submission {
-    /// Tells the caller the result: the outcome and its metadata version, or an error. If an earlier attempt may have taken effect, an error that means "nothing was changed" becomes `Unconfirmed`.
+    /// Tells the caller the result: the outcome and its metadata version, or an error. If an
+    /// earlier attempt may have taken effect, an error that means "nothing was changed" becomes
+    /// `Unconfirmed`.
     pub(super) fn complete(self, result: Result<(Outcome, u64), QuorumError>) {
         let result = result.map_err(|error| match error {
             QuorumError::NoLeader { reason } if self.may_have_effect => {
@@ -435,6 +447,7 @@ impl Submission {
     }
 }
 
-/// The pieces of an arriving snapshot. A new snapshot replaces an unfinished one. The lock is held for a copy.
+/// The pieces of an arriving snapshot. A new snapshot replaces an unfinished one. The lock is held
+/// for a copy.
 #[derive(Debug, Default)]
 pub(super) struct IncomingSnapshot(pub(super) Mutex<Vec<u8>>);

@@ -24,7 +24,8 @@ use crate::record::MetadataRecord;
 /// How long a node may take to show its release.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if the metadata `files` are of release 1.0.0 or older, and another node of the cluster still runs such a release. The two cannot talk to each other.
+/// Fails if the metadata `files` are of release 1.0.0 or older, and another node of the cluster
+/// still runs such a release. The two cannot talk to each other.
 pub(super) async fn ensure_no_old_nodes(
     env: &Env,
     node: NodeId,
@@ -60,7 +61,8 @@ pub(super) async fn ensure_no_old_nodes(
     Ok(())
 }
 
-/// The addresses of all brokers in metadata of an old release, from the snapshot and the log. `None` if the metadata has been upgraded to [`Level::OLDEST`].
+/// The addresses of all brokers in metadata of an old release, from the snapshot and the log.
+/// `None` if the metadata has been upgraded to [`Level::OLDEST`].
 fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<NodeId, String>> {
     let mut members = BTreeMap::new();
     if let Some(snapshot) = &files.snapshot {
@@ -94,7 +96,9 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
     Some(members)
 }
 
-/// The response to a quorum message from a node of release 1.0.0 or older, in that release's format. That node shows it as the reason why it has no majority. `None` if `message` is something else.
+/// The response to a quorum message from a node of release 1.0.0 or older, in that release's
+/// format. That node shows it as the reason why it has no majority. `None` if `message` is
+/// something else.
 #[must_use]
 pub fn reject_old_node(message: &[u8]) -> Option<Vec<u8>> {
     const VERSION: u8 = 1;

@@ -64,7 +64,8 @@ impl StoredFiles {
 }
 
 impl OpenedFiles {
-    /// Syncs the metadata files as they were read, starts the writer thread, and builds Raft's log store and state machine on them.
+    /// Syncs the metadata files as they were read, starts the writer thread, and builds Raft's log
+    /// store and state machine on them.
     pub(super) fn open(
         env: &Env,
         dir: &Path,

@@ -1,6 +1,8 @@
-//! Decides which nodes are so much slower than the others that the cluster is better off without them. It does no I/O.
+//! Decides which nodes are so much slower than the others that the cluster is better off without
+//! them. It does no I/O.
 //!
-//! Invariant: no node is left out unless those that are much quicker can carry on alone. So nobody is if all are slow.
+//! Invariant: no node is left out unless those that are much quicker can carry on alone. So nobody
+//! is if all are slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +14,8 @@ use crate::latencies::{Latencies, Symptom};
 const TIMES_SLOWER: u32 = 5;
 /// A node is demoted when it has been an outlier for so long.
 const DEMOTE_AFTER: Duration = Duration::from_secs(2);
-/// A demotion ends when the node has been well for so long. Each relapse doubles that time, up to [`PROBATION_MAX`].
+/// A demotion ends when the node has been well for so long. Each relapse doubles that time, up to
+/// [`PROBATION_MAX`].
 const PROBATION: Duration = Duration::from_secs(15);
 const PROBATION_MAX: Duration = Duration::from_mins(16);
 
@@ -58,7 +61,9 @@ impl LatencyComparison {
         })
     }
 
-    /// The kind of latency in which a node is much slower than a majority of the others, if there is one. The latencies of a node that is demoted for slowness count double, so it has to be clearly faster again to recover.
+    /// The kind of latency in which a node is much slower than a majority of the others, if there
+    /// is one. The latencies of a node that is demoted for slowness count double, so it has to be
+    /// clearly faster again to recover.
     fn symptom_of(&self, report: &NodeReport) -> Option<Symptom> {
         let latencies = report.latencies.map(|latencies| {
             if report.is_demoted {
@@ -74,7 +79,8 @@ impl LatencyComparison {
         })
     }
 
-    /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_fast` are a majority of all nodes, and of the voters.
+    /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_fast` are
+    /// a majority of all nodes, and of the voters.
     fn can_spare(&self, spared: &NodeReport, is_fast: impl Fn(&NodeReport) -> bool) -> bool {
         let can_take_over = |other: &NodeReport| {
             other.node != spared.node && other.is_serving && !other.is_demoted && is_fast(other)
@@ -94,7 +100,8 @@ impl LatencyComparison {
         2 * voters().filter(|voter| counts(voter)).count() > voters().count()
     }
 
-    /// Whether the node is in a cluster with exactly two racks. Those may be two sites, which are far apart on purpose.
+    /// Whether the node is in a cluster with exactly two racks. Those may be two sites, which are
+    /// far apart on purpose.
     fn is_in_one_of_two_racks(&self, report: &NodeReport) -> bool {
         report.rack.is_some()
             && BTreeSet::from_iter(self.reports.iter().map(|other| &other.rack)).len() == 2
@@ -121,9 +128,12 @@ pub(super) struct DemotionChange {
 }
 
 impl OutlierDetector {
-    /// Updates each node's history of slowness, and returns one demotion that is due to begin (with a symptom) or to end (without). A demoted node loses its leaderships. Only one change is returned, because the next decision has to see its result.
+    /// Updates each node's history of slowness, and returns one demotion that is due to begin (with
+    /// a symptom) or to end (without). A demoted node loses its leaderships. Only one change is
+    /// returned, because the next decision has to see its result.
     ///
-    /// A demotion ends after a *probation* without symptoms, which doubles with each relapse, or once the cluster needs the node.
+    /// A demotion ends after a *probation* without symptoms, which doubles with each relapse, or
+    /// once the cluster needs the node.
     pub(super) fn next_demotion_change(
         &mut self,
         comparison: &LatencyComparison,

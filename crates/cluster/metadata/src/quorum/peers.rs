@@ -140,7 +140,9 @@ impl Peers {
         }
     }
 
-    /// Records the addresses of the quorum's members. Also names the nodes that must respond before a copied data directory is trusted, because they can tell whether it is old. Those are the other voters, or else all other members.
+    /// Records the addresses of the quorum's members. Also names the nodes that must respond before
+    /// a copied data directory is trusted, because they can tell whether it is old. Those are the
+    /// other voters, or else all other members.
     pub(super) fn record_membership(&self, members: &StoredMembership) {
         if let Some(data_dir) = &self.data_dir {
             let is_other = |node: &NodeId| Some(*node) != self.addresses.local.node;
@@ -178,7 +180,8 @@ impl Peers {
             .await
     }
 
-    /// Sends a quorum message to `node` and waits for the reply. `validity` limits how late the message may still take effect.
+    /// Sends a quorum message to `node` and waits for the reply. `validity` limits how late the
+    /// message may still take effect.
     pub(super) async fn call_with(
         &self,
         node: NodeId,
@@ -211,7 +214,9 @@ impl Peers {
         self.process_response(None, response, || address.to_owned())
     }
 
-    /// Records what a response shows about its node: its reachability, and the metadata version level that it supports. Turns a rejection, or a response from another cluster, into an error.
+    /// Records what a response shows about its node: its reachability, and the metadata version
+    /// level that it supports. Turns a rejection, or a response from another cluster, into an
+    /// error.
     fn process_response(
         &self,
         node: Option<NodeId>,
@@ -256,7 +261,9 @@ impl Peers {
         }
     }
 
-    /// Wraps a message with its sender and its receiver, which is `None` if only the address is known. The sender's state lets the receiver recognize another cluster or an old copy of a data directory.
+    /// Wraps a message with its sender and its receiver, which is `None` if only the address is
+    /// known. The sender's state lets the receiver recognize another cluster or an old copy of a
+    /// data directory.
     fn envelope(&self, to: Option<NodeId>, message: Message) -> Envelope {
         Envelope {
             cluster_id: self.addresses.cluster_id(),

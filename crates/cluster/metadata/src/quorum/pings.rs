@@ -16,7 +16,8 @@ use super::status::{MemberStatus, Reachability};
 use crate::ids::NodeId;
 
 impl Sessions {
-    /// The status of all quorum members as their leader sees them: how much of the log each has stored, and when it last responded.
+    /// The status of all quorum members as their leader sees them: how much of the log each has
+    /// stored, and when it last responded.
     pub(super) fn members(&self, node: &Node) -> Vec<MemberStatus> {
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow();
@@ -52,12 +53,15 @@ impl Sessions {
     }
 }
 
-/// Sends heartbeats to one node and updates its session, for as long as this node leads with `leader_vote`.
+/// Sends heartbeats to one node and updates its session, for as long as this node leads with
+/// `leader_vote`.
 ///
-/// Each ping echoes the node's last response, which extends its *contact*: the lease during which it knows that it is not fenced.
+/// Each ping echoes the node's last response, which extends its *contact*: the lease during which
+/// it knows that it is not fenced.
 pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVote) {
     node.sessions.begin(peer, node.contact.now());
-    // A new leader may not have replayed all that is committed. Its own image must not count as up to date then.
+    // A new leader may not have replayed all that is committed. Its own image must not count as up
+    // to date then.
     let inherited_index = node.last_log_id().map_or(0, |last| last.index);
     let mut stall = StallDetector::default();
 
@@ -85,7 +89,8 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVo
                     reading,
                     sent_at,
                 );
-                // A stalled node's answers do not count until it is fenced, so its contact ends first.
+                // A stalled node's answers do not count until it is fenced, so its contact ends
+                // first.
                 if is_stalled(&node, peer, &mut stall, pong.version) {
                     let _ = node.raft.trigger().heartbeat().await;
                     env::clock::sleep(PING_INTERVAL).await;
@@ -108,7 +113,8 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVo
                 if was_unreachable {
                     node.peers.link.disconnect(peer, TrafficClass::Consensus);
                 }
-                // Tells the node what is committed. Its answer tells this one if another was elected.
+                // Tells the node what is committed. Its answer tells this one if another was
+                // elected.
                 if pong.version < version || pong.vote.term > leader_vote.term {
                     let _ = node.raft.trigger().heartbeat().await;
                 }
@@ -132,7 +138,8 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVo
     }
 }
 
-/// Whether a node has to be fenced, or stay so, although it answers pings: its disk hangs, or it stores no metadata.
+/// Whether a node has to be fenced, or stay so, although it answers pings: its disk hangs, or it
+/// stores no metadata.
 fn is_stalled(node: &Node, peer: NodeId, stall: &mut StallDetector, version: u64) -> bool {
     let image = node.published.image();
     let is_stuck = stall.observe(version, image.version(), node.contact.now());
@@ -140,7 +147,8 @@ fn is_stalled(node: &Node, peer: NodeId, stall: &mut StallDetector, version: u64
         || (is_stuck && image.is_alive(peer) && has_majority_without(node, peer))
 }
 
-/// Whether the quorum's majority depends on `peer`, because another voter has lost its data. That voter responds and looks healthy, but may not vote until it has caught up.
+/// Whether the quorum's majority depends on `peer`, because another voter has lost its data. That
+/// voter responds and looks healthy, but may not vote until it has caught up.
 fn is_needed_beside_wiped_voter(node: &Node, peer: NodeId) -> bool {
     let responds_without_vote = |other: NodeId| {
         other != peer
@@ -163,7 +171,8 @@ pub(super) fn last_majority_time(node: &Node) -> Option<Duration> {
     last_majority_time_among(node, |_| true)
 }
 
-/// The latest time at which a majority of the voters was known to follow this leader, counting only those that pass `is_counted`. `None` if there was none.
+/// The latest time at which a majority of the voters was known to follow this leader, counting only
+/// those that pass `is_counted`. `None` if there was none.
 fn last_majority_time_among(node: &Node, is_counted: impl Fn(NodeId) -> bool) -> Option<Duration> {
     let members = node
         .raft

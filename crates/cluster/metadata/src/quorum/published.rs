@@ -90,7 +90,8 @@ impl PublishedImage {
         self.image.load_full()
     }
 
-    /// Makes the new image current and passes the change to all observers, under one lock so that they see changes in order.
+    /// Makes the new image current and passes the change to all observers, under one lock so that
+    /// they see changes in order.
     pub(crate) fn publish(&self, change: &Change) {
         let mut observers = self.observers.lock();
         self.image.store(change.image.clone());

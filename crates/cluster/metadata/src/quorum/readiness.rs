@@ -14,7 +14,8 @@ use crate::ids::base64url;
 use crate::level::Level;
 use crate::operation::Operation;
 
-/// The time a node may take to lead its own quorum, or to get the first entries of a cluster that it joins.
+/// The time a node may take to lead its own quorum, or to get the first entries of a cluster that
+/// it joins.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a starting node waits for the leader to find out which other nodes run.
@@ -23,7 +24,8 @@ const PEER_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a starting node looks whether it is up to date.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How often a starting node looks whether it is up to date, once it has waited for [`PEER_DISCOVERY_TIMEOUT`].
+/// How often a starting node looks whether it is up to date, once it has waited for
+/// [`PEER_DISCOVERY_TIMEOUT`].
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the files of a node that leads alone say about its past.
@@ -36,7 +38,8 @@ struct StoredState {
 }
 
 impl Quorum {
-    /// Starts the node as its [`StartMode`] says, and waits until it is ready. Shuts the quorum down if that fails.
+    /// Starts the node as its [`StartMode`] says, and waits until it is ready. Shuts the quorum
+    /// down if that fails.
     pub(super) async fn become_ready(&self) -> Result<(), QuorumError> {
         let startup = async {
             match self.inner.start_mode {
@@ -60,12 +63,14 @@ impl Quorum {
         ready
     }
 
-    /// Becomes leader of a single-node quorum, initializing Raft if needed, and waits until the log has been replayed.
+    /// Becomes leader of a single-node quorum, initializing Raft if needed, and waits until the log
+    /// has been replayed.
     async fn lead_alone(&self, stored: StoredState) -> Result<(), QuorumError> {
         let raft = &self.inner.raft;
         let node = self.inner.node.id;
         let open_error = |error: String| QuorumError::Open { reason: error };
-        // No other node exists that could show the directory to be an old copy, fence this node, or correct its clock.
+        // No other node exists that could show the directory to be an old copy, fence this node, or
+        // correct its clock.
         self.inner.node.data_dir.accept_copy();
         self.inner.node.data_dir.start_serving();
         self.inner.node.contact.never_expire();
@@ -107,7 +112,9 @@ impl Quorum {
         self.bootstrap().await
     }
 
-    /// Starts a node whose data directory is a copy of a single-node cluster. Waits briefly for a node that joined after the copy was made. Leads alone if none calls, and otherwise catches up with the cluster.
+    /// Starts a node whose data directory is a copy of a single-node cluster. Waits briefly for a
+    /// node that joined after the copy was made. Leads alone if none calls, and otherwise catches
+    /// up with the cluster.
     async fn listen_for_members(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
         let deadline = env::clock::Deadline::after(LISTEN_DURATION);
@@ -130,7 +137,8 @@ impl Quorum {
         self.wait_until_caught_up().await
     }
 
-    /// Writes the cluster id if the cluster has none. Otherwise raises the metadata version level of this single-node cluster.
+    /// Writes the cluster id if the cluster has none. Otherwise raises the metadata version level
+    /// of this single-node cluster.
     async fn bootstrap(&self) -> Result<(), QuorumError> {
         if self.image().cluster_id().is_empty() {
             let random = &self.inner.node.env.random;
@@ -157,7 +165,8 @@ impl Quorum {
         Ok(())
     }
 
-    /// Waits until a joining node is up to date. Fails if the leader has sent no entry at all within [`START_TIMEOUT`].
+    /// Waits until a joining node is up to date. Fails if the leader has sent no entry at all
+    /// within [`START_TIMEOUT`].
     async fn join(&self) -> Result<(), QuorumError> {
         if let Some(ready) = env::clock::timeout(START_TIMEOUT, self.wait_until_caught_up()).await {
             return ready;
@@ -178,7 +187,8 @@ impl Quorum {
         })
     }
 
-    /// Waits until this node has the leader's metadata. Then waits a few seconds at most until the leader knows which other brokers run.
+    /// Waits until this node has the leader's metadata. Then waits a few seconds at most until the
+    /// leader knows which other brokers run.
     async fn wait_until_caught_up(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
         let started_at = node.contact.now();
@@ -187,7 +197,8 @@ impl Quorum {
             node.check_running()?;
             let now = node.contact.now();
             if self.image().level() >= Level::OLDEST && join::is_up_to_date(node) {
-                // A node that has lost its data does not wait, because the others wait for it to report the loss.
+                // A node that has lost its data does not wait, because the others wait for it to
+                // report the loss.
                 let has_timed_out =
                     now >= *caught_up_at.get_or_insert(now) + PEER_DISCOVERY_TIMEOUT;
                 if has_timed_out

@@ -1,8 +1,9 @@
 //! Makes a cluster from the survivors when the majority of the voters is gone for good.
 //!
-//! The survivor with the newest log does it. openraft has no call for that, so the node hands it two appends in the name
-//! of a leader that does not exist. The first commits whatever the log holds. The second has the records of the recovery
-//! ([`crate::decide_topology_request`]) and the new members in one frame, so that a crash leaves both or neither.
+//! The survivor with the newest log does it. openraft has no call for that, so the node hands it
+//! two appends in the name of a leader that does not exist. The first commits whatever the log
+//! holds. The second has the records of the recovery ([`crate::decide_topology_request`]) and the
+//! new members in one frame, so that a crash leaves both or neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +45,8 @@ fn reject_recovery<T>(reason: impl Into<String>) -> Result<T, QuorumError> {
     })
 }
 
-/// Asks all nodes which of them are left, and which has the newest metadata. Fails if the cluster can go on by itself.
+/// Asks all nodes which of them are left, and which has the newest metadata. Fails if the cluster
+/// can go on by itself.
 pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError> {
     node.check_running()?;
     let others: BTreeSet<NodeId> = node
@@ -116,7 +118,9 @@ pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, Quorum
     }
 }
 
-/// Recovers a cluster whose Raft majority is gone for good: makes this node the only voter, with the `confirmed` survivors as members. Fails if other nodes respond now than the operator confirmed.
+/// Recovers a cluster whose Raft majority is gone for good: makes this node the only voter, with
+/// the `confirmed` survivors as members. Fails if other nodes respond now than the operator
+/// confirmed.
 pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<(), QuorumError> {
     let current = find_survivors(node).await?;
     if current.nodes != confirmed || current.newest != node.id {
@@ -164,7 +168,8 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     Ok(node.raft.trigger().elect().await?)
 }
 
-/// Appends and commits Raft entries in the name of a leader that does not exist, and waits until they are replayed. openraft has no other way to commit without a majority.
+/// Appends and commits Raft entries in the name of a leader that does not exist, and waits until
+/// they are replayed. openraft has no other way to commit without a majority.
 async fn force_append(
     node: &Node,
     term: u64,

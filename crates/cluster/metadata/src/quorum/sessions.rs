@@ -1,8 +1,9 @@
 //! The leader's sessions with the other nodes: which of them answer the pings of [`super::pings`].
 //!
-//! A node is gone if its connection closes and its address refuses a new one. Otherwise it may be silent
-//! for [`SESSION_TIMEOUT`]. Pings have a connection of their own and are answered from memory, so a slow
-//! disk does not look like a lost node. A node counts as silent if it reports a hung disk, or takes no metadata ([`super::stall`]).
+//! A node is gone if its connection closes and its address refuses a new one. Otherwise it may be
+//! silent for [`SESSION_TIMEOUT`]. Pings have a connection of their own and are answered from
+//! memory, so a slow disk does not look like a lost node. A node counts as silent if it reports a
+//! hung disk, or takes no metadata ([`super::stall`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +58,9 @@ impl Session {
 }
 
 impl Sessions {
-    /// Forgets all heartbeat sessions, because this node has just become the quorum's leader. `old_leader` is the previous leader and when it was last heard; its session timeout counts from then.
+    /// Forgets all heartbeat sessions, because this node has just become the quorum's leader.
+    /// `old_leader` is the previous leader and when it was last heard; its session timeout counts
+    /// from then.
     pub(super) fn restart(&self, old_leader: Option<(NodeId, Duration)>) {
         let mut sessions = self.by_node.lock();
         sessions.clear();
@@ -78,7 +81,8 @@ impl Sessions {
         self.by_node.lock().get(&node).copied()
     }
 
-    /// Stops the pings. The nodes cannot answer meanwhile, so that time does not count as their silence.
+    /// Stops the pings. The nodes cannot answer meanwhile, so that time does not count as their
+    /// silence.
     pub(super) fn pause_until(&self, end: Duration) {
         *self.paused_until.lock() = end;
         for session in self.by_node.lock().values_mut() {
@@ -101,8 +105,8 @@ impl Sessions {
         self.by_node.lock().entry(node).or_insert(new);
     }
 
-    /// Notes that a message of the node arrived. That revives a session that was gone, because a new process may have replaced
-    /// the old one.
+    /// Notes that a message of the node arrived. That revives a session that was gone, because a
+    /// new process may have replaced the old one.
     pub(super) fn record_message(&self, node: NodeId, now: Duration) {
         if let Some(session) = self.by_node.lock().get_mut(&node)
             && session.has_exited
@@ -127,9 +131,11 @@ impl Sessions {
         }
     }
 
-    /// Records a node's response to a ping of the quorum's leader. Returns whether its session had expired.
+    /// Records a node's response to a ping of the quorum's leader. Returns whether its session had
+    /// expired.
     ///
-    /// The node counts as following this leader unless it has a higher vote. `leader_vote` is `None` if the node may not vote, and so cannot confirm a leader.
+    /// The node counts as following this leader unless it has a higher vote. `leader_vote` is
+    /// `None` if the node may not vote, and so cannot confirm a leader.
     pub(super) fn record_pong(
         &self,
         node: NodeId,
@@ -166,7 +172,8 @@ impl Sessions {
         was_expired
     }
 
-    /// The echo for the next ping to `node`, from which that computes how long its contact lasts. `majority_time` is when a majority last followed this leader.
+    /// The echo for the next ping to `node`, from which that computes how long its contact lasts.
+    /// `majority_time` is when a majority last followed this leader.
     pub(super) fn echo(&self, node: NodeId, majority_time: Option<Duration>) -> Option<Echo> {
         let (clock_ms, arrived_at) = self.get(node)?.last_response?;
         let lag = arrived_at.saturating_sub(majority_time?);

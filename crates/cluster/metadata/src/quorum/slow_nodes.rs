@@ -7,7 +7,8 @@ use crate::ids::NodeId;
 use crate::latencies::Latencies;
 
 impl Quorum {
-    /// Whether the other nodes go on without this one, because one of its disks hangs. Its image may not say so.
+    /// Whether the other nodes go on without this one, because one of its disks hangs. Its image
+    /// may not say so.
     #[must_use]
     pub fn is_cut_off_by_hung_disk(&self) -> bool {
         let node = &self.inner.node;

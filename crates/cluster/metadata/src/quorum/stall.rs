@@ -1,6 +1,7 @@
 //! Notices a node that answers pings, but takes no metadata, as with a full or hung disk.
 //!
-//! Such a node learns of no new role. If it has restarted, it cannot even register, and its last process would lead for ever.
+//! Such a node learns of no new role. If it has restarted, it cannot even register, and its last
+//! process would lead for ever.
 
 use std::time::Duration;
 

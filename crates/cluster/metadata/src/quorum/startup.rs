@@ -1,4 +1,5 @@
-//! Assembles a quorum from its files: chooses how the node starts, and starts Raft and the background tasks.
+//! Assembles a quorum from its files: chooses how the node starts, and starts Raft and the
+//! background tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,8 +30,9 @@ use crate::files::writer::WriterCommand;
 use crate::ids::NodeId;
 use crate::limits::OPERATIONS_WAITING_MAX;
 
-/// How long a node that has founded a cluster stops if another cluster takes it for a member. Running members call within two
-/// seconds, and the rest is for machines that boot after it. Later, a forgotten node must not be able to stop it.
+/// How long a node that has founded a cluster stops if another cluster takes it for a member.
+/// Running members call within two seconds, and the rest is for machines that boot after it. Later,
+/// a forgotten node must not be able to stop it.
 const NEW_CLUSTER_PROBATION: Duration = Duration::from_secs(600);
 
 /// What a node has to do after opening its files, before it can serve.
@@ -43,7 +45,8 @@ pub(super) enum StartMode {
         /// Whether it still leads, according to its last vote.
         was_leader: bool,
     },
-    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was made, and lead if none calls.
+    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was
+    /// made, and lead if none calls.
     Listen,
     /// Become a member and replay the log.
     Join,
@@ -52,7 +55,8 @@ pub(super) enum StartMode {
 }
 
 impl StartMode {
-    /// Chooses how a node starts, from its stored Raft membership and from whether its data directory is intact, a copy or empty. `None` if its files belong to another node.
+    /// Chooses how a node starts, from its stored Raft membership and from whether its data
+    /// directory is intact, a copy or empty. `None` if its files belong to another node.
     fn choose(
         node: NodeId,
         files: &OpenedFiles,
@@ -76,12 +80,15 @@ impl StartMode {
                     was_leader: files.last_leader == Some(node),
                 })
             }
-            // A node that is no member either stopped before it had the entry that makes it one, or was removed.
+            // A node that is no member either stopped before it had the entry that makes it one, or
+            // was removed.
             _ => (is_member || has_address).then_some(StartMode::Rejoin),
         }
     }
 
-    /// The monotonic time until which this single-node cluster counts as new. If another cluster takes the node for a member before then, this cluster was founded by mistake, and the node halts.
+    /// The monotonic time until which this single-node cluster counts as new. If another cluster
+    /// takes the node for a member before then, this cluster was founded by mistake, and the node
+    /// halts.
     ///
     /// `None` if the node has other members, runs from a copied directory, or is past that time.
     fn probation_end(self, env: &Env, data_dir: &DataDirectory) -> Option<Duration> {
@@ -92,22 +99,24 @@ impl StartMode {
             StartMode::Lead { .. } => {
                 NEW_CLUSTER_PROBATION.checked_sub(data_dir.age(env.clock.wall_ms())?)?
             }
-            // The last process was halted by such a call, and marked its directory for listening. The probation starts again.
+            // The last process was halted by such a call, and marked its directory for listening.
+            // The probation starts again.
             StartMode::Listen => NEW_CLUSTER_PROBATION,
         };
         Some(env.clock.monotonic() + remaining)
     }
 }
 
-/// Whether `node` is the only member there ever was: the first entry has not been followed by another one
-/// about members.
+/// Whether `node` is the only member there ever was: the first entry has not been followed by
+/// another one about members.
 fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
     members.log_id().is_none_or(|id| id.index == 0)
         && members.nodes().all(|(member, _)| *member == node)
 }
 
 impl Quorum {
-    /// Opens the metadata files in `dir`, decides whether this node leads alone or needs others, and starts Raft and the quorum's tasks.
+    /// Opens the metadata files in `dir`, decides whether this node leads alone or needs others,
+    /// and starts Raft and the quorum's tasks.
     pub(super) async fn open_unboxed(
         env: Env,
         dir: PathBuf,

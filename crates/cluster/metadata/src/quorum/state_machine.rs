@@ -67,7 +67,8 @@ impl Snapshots {
         }
     }
 
-    /// Validates and writes a snapshot that has arrived from the leader, before openraft hears of it. Skips the write if a newer one exists. Returns the content.
+    /// Validates and writes a snapshot that has arrived from the leader, before openraft hears of
+    /// it. Skips the write if a newer one exists. Returns the content.
     pub(super) async fn store(
         self: &Arc<Snapshots>,
         last_log_id: Option<LogId>,
@@ -131,7 +132,9 @@ impl StateMachine {
         }
     }
 
-    /// Applies one committed Raft entry and publishes the new image. A batch of records that was decided against another metadata version is skipped as `Outdated`. Every entry advances the version.
+    /// Applies one committed Raft entry and publishes the new image. A batch of records that was
+    /// decided against another metadata version is skipped as `Outdated`. Every entry advances the
+    /// version.
     fn replay(&mut self, entry: &Entry) -> Result<Applied, ReplayError> {
         let id = entry.log_id;
         let before = &self.state.image;
@@ -195,7 +198,8 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(Box::default())
     }
 
-    /// Replaces the metadata image with a snapshot from the leader, writes its file unless that exists, and publishes the change.
+    /// Replaces the metadata image with a snapshot from the leader, writes its file unless that
+    /// exists, and publishes the change.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -230,7 +234,8 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    /// Returns the newest snapshot for a follower, from its file, or from memory if the disk was too full to write it.
+    /// Returns the newest snapshot for a follower, from its file, or from memory if the disk was
+    /// too full to write it.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::Snapshot<Types>>, StorageError> {
@@ -265,14 +270,16 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
-    /// Encodes the metadata image and writes it as a snapshot file. On a full disk, keeps the snapshot in memory instead.
+    /// Encodes the metadata image and writes it as a snapshot file. On a full disk, keeps the
+    /// snapshot in memory instead.
     async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError> {
         let state = self.state.clone();
         let write = move |snapshots: &Snapshots| {
             let content = state.encode();
             let in_memory = match snapshots.write(state.last_log_id, &content) {
-                // The files of the log stay until a snapshot covers them, see `keep_from`. But openraft drops the
-                // entries, and asks for the snapshot when another node needs them.
+                // The files of the log stay until a snapshot covers them, see `keep_from`. But
+                // openraft drops the entries, and asks for the snapshot when another node needs
+                // them.
                 Err(error) if is_disk_full(&error) => {
                     tracing::warn!(
                         dir = %snapshots.dir.display(), %error,

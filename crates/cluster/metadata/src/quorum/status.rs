@@ -22,13 +22,15 @@ pub struct QuorumStatus {
     pub voters: Vec<MemberStatus>,
     /// The nodes that follow without a vote.
     pub observers: Vec<MemberStatus>,
-    /// The other members, as this node hears them itself. While there is a leader, two observers do not call each other.
+    /// The other members, as this node hears them itself. While there is a leader, two observers do
+    /// not call each other.
     pub peers: Vec<PeerStatus>,
     /// How far this node can rely on its data directory.
     pub trust: DirectoryTrust,
     /// The address of a node of another cluster that has lately taken this one for a member.
     pub foreign_caller: Option<String>,
-    /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.
+    /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are
+    /// ahead.
     pub clock_skews: BTreeMap<NodeId, i64>,
 }
 
@@ -81,7 +83,8 @@ pub struct MemberStatus {
     pub is_voter: bool,
     /// The log index up to which it has stored the log; `None` if that is unknown.
     pub stored: Option<u64>,
-    /// How long ago the leader last heard from it, in milliseconds; `None` if it never did, or if the node may not vote yet.
+    /// How long ago the leader last heard from it, in milliseconds; `None` if it never did, or if
+    /// the node may not vote yet.
     pub heard_ms_ago: Option<u64>,
     /// Its address for other nodes, if known.
     pub address: Option<String>,

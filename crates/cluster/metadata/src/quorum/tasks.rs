@@ -1,5 +1,5 @@
-//! The task that does what the node's role demands: [`lead()`], [`follow()`], or nothing while the node is alone. Beside that, it
-//! maintains the incarnation of the data directory.
+//! The task that does what the node's role demands: [`lead()`], [`follow()`], or nothing while the
+//! node is alone. Beside that, it maintains the incarnation of the data directory.
 //!
 //! It sleeps until openraft reports a change, so a node that is alone has no timer.
 
@@ -16,7 +16,8 @@ use super::node::{Leadership, Node};
 use super::types::ServerMetrics;
 use crate::ids::NodeId;
 
-/// How often the incarnation rises while the node writes. A snapshot of its disk counts as old after this time.
+/// How often the incarnation rises while the node writes. A snapshot of its disk counts as old
+/// after this time.
 const INCARNATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after the file `incarnation` was written, so that news of several nodes share a write.
@@ -60,7 +61,8 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Maintains the incarnations, the counters that expose old copies of data directories: saves those that this node hears of others, and raises its own while it writes records. Runs until dropped.
+/// Maintains the incarnations, the counters that expose old copies of data directories: saves those
+/// that this node hears of others, and raises its own while it writes records. Runs until dropped.
 async fn maintain_incarnation(node: &Node) {
     let data_dir = &node.data_dir;
     let mut advanced_at = Duration::ZERO;
@@ -109,10 +111,12 @@ async fn maintain_incarnation(node: &Node) {
     }
 }
 
-/// Runs the leader's loop, the follower's loop or nothing, and switches whenever the node's Raft role changes. Returns when openraft stops.
+/// Runs the leader's loop, the follower's loop or nothing, and switches whenever the node's Raft
+/// role changes. Returns when openraft stops.
 async fn run_role(node: Arc<Node>) {
     if !node.is_alone.load(Ordering::Acquire) {
-        // The others may know that this directory is an old copy. A node that needs no vote of theirs would not hear it in time.
+        // The others may know that this directory is an old copy. A node that needs no vote of
+        // theirs would not hear it in time.
         search_leader(&node).await;
     }
 

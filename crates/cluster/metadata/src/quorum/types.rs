@@ -55,9 +55,9 @@ impl Batch {
     }
 }
 
-/// Whether a batch has reached the log of the node that proposed it. openraft reports a refusal and the
-/// loss of an entry to a new leader with the same error, but only after the former may the batch be
-/// proposed again.
+/// Whether a batch has reached the log of the node that proposed it. openraft reports a refusal and
+/// the loss of an entry to a new leader with the same error, but only after the former may the
+/// batch be proposed again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposedFlag(Arc<AtomicBool>);
 

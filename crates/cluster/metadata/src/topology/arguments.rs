@@ -10,13 +10,15 @@ use super::stream::{Retention, parse_age_ms};
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
-/// The highest priority of a queue without [`ALL_PRIORITIES`]. The format of its stored progress has no room for higher ones.
+/// The highest priority of a queue without [`ALL_PRIORITIES`]. The format of its stored progress
+/// has no room for higher ones.
 const LEGACY_PRIORITY_MAX: u8 = 31;
 /// RabbitMQ's default for quorum queues.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
 /// The highest priority that is normal in a quorum queue.
 const NORMAL_PRIORITY_MAX: u8 = 4;
-/// The controller adds this argument to a new quorum queue. Those of release 4a70d7a have stored progress for one priority only.
+/// The controller adds this argument to a new quorum queue. Those of release 4a70d7a have stored
+/// progress for one priority only.
 const PRIORITY_CLASSES: &str = "walser-priority-classes";
 /// The controller adds this one to a new queue with priorities above [`LEGACY_PRIORITY_MAX`].
 const ALL_PRIORITIES: &str = "walser-all-priorities";
@@ -82,7 +84,8 @@ pub struct QueueArguments {
     pub dead_letter_exchange: Option<Arc<str>>,
     /// `x-dead-letter-routing-key`.
     pub dead_letter_key: Option<Arc<str>>,
-    /// `x-dead-letter-strategy` is `at-least-once`: a dead letter waits until a queue is bound for it.
+    /// `x-dead-letter-strategy` is `at-least-once`: a dead letter waits until a queue is bound for
+    /// it.
     pub keeps_unroutable_dead_letters: bool,
     /// `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<i64>,
@@ -128,7 +131,8 @@ impl<'a> ArgumentReader<'a> {
             .transpose()
     }
 
-    /// Reads the integer argument `key` of an AMQP queue. Fails, with RabbitMQ's wording, unless it is between `min` and `max`, both included.
+    /// Reads the integer argument `key` of an AMQP queue. Fails, with RabbitMQ's wording, unless it
+    /// is between `min` and `max`, both included.
     fn read_integer(&self, key: &str, min: i64, max: i64) -> Result<Option<i64>, TopologyError> {
         if let Some(value) = parse_table(&self.0.arguments).get(key)
             && value.as_integer().is_none()
@@ -195,7 +199,8 @@ impl<'a> ArgumentReader<'a> {
 }
 
 impl QueueArguments {
-    /// Reads and checks the `x-` arguments of an AMQP queue declaration. The errors have RabbitMQ's wording.
+    /// Reads and checks the `x-` arguments of an AMQP queue declaration. The errors have RabbitMQ's
+    /// wording.
     pub fn read(queue: &QueueDeclaration) -> Result<QueueArguments, TopologyError> {
         let reader = ArgumentReader(queue);
         let kind = match reader.read_short_string("x-queue-type")? {
@@ -318,7 +323,8 @@ impl QueueArguments {
     }
 }
 
-/// Compares a received declaration with the current one. Its fields, `queue` or `exchange` and the name, are for error messages.
+/// Compares a received declaration with the current one. Its fields, `queue` or `exchange` and the
+/// name, are for error messages.
 struct EquivalenceCheck<'a>(&'static str, &'a Name);
 
 impl EquivalenceCheck<'_> {
@@ -334,7 +340,8 @@ impl EquivalenceCheck<'_> {
         )))
     }
 
-    /// Fails, with RabbitMQ's wording, if the property `key` of a repeated declaration differs from the current one.
+    /// Fails, with RabbitMQ's wording, if the property `key` of a repeated declaration differs from
+    /// the current one.
     fn check_property<T: PartialEq + std::fmt::Display + Copy>(
         &self,
         key: &str,
@@ -348,7 +355,8 @@ impl EquivalenceCheck<'_> {
         }
     }
 
-    /// Fails, with RabbitMQ's wording, if the argument `key` of a repeated declaration differs from the current one.
+    /// Fails, with RabbitMQ's wording, if the argument `key` of a repeated declaration differs from
+    /// the current one.
     fn check_argument(
         &self,
         key: &str,
@@ -390,7 +398,9 @@ impl EquivalenceCheck<'_> {
 impl QueueDeclaration {
     /// The queue declaration as it is stored. Internal arguments that the client sent are dropped.
     ///
-    /// An internal argument is added for a quorum queue without `x-max-priority`, and for a queue with more priorities than earlier releases had. Queues of those releases lack it, and so keep their stored format.
+    /// An internal argument is added for a quorum queue without `x-max-priority`, and for a queue
+    /// with more priorities than earlier releases had. Queues of those releases lack it, and so
+    /// keep their stored format.
     pub(crate) fn into_stored(self) -> QueueDeclaration {
         let is_internal = |name: &[u8]| {
             INTERNAL_ARGUMENTS

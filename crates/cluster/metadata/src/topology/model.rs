@@ -15,7 +15,8 @@ pub(super) const ALTERNATE_EXCHANGE_KEY: &str = "alternate-exchange";
 /// The virtual host that always exists.
 pub const DEFAULT_HOST: &str = "/";
 
-/// The exchanges of every virtual host. The one without a name routes to the queue that the key names.
+/// The exchanges of every virtual host. The one without a name routes to the queue that the key
+/// names.
 pub(super) const PREDECLARED: [(&str, ExchangeType); 6] = [
     ("", ExchangeType::Direct),
     ("amq.direct", ExchangeType::Direct),
@@ -91,7 +92,8 @@ pub struct QueueDeclaration {
     pub is_durable: bool,
     /// It is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
-    /// The connection of an exclusive queue. The queue is deleted when that closes, and no other may use it.
+    /// The connection of an exclusive queue. The queue is deleted when that closes, and no other
+    /// may use it.
     pub owner: Option<Owner>,
     /// Its arguments, as an encoded AMQP table.
     pub arguments: Vec<u8>,
@@ -152,7 +154,8 @@ pub enum Route {
     Policy(Name),
 }
 
-/// The user who has set up a [`Route`]. The ACLs that deny that user something apply whenever the broker follows the route.
+/// The user who has set up a [`Route`]. The ACLs that deny that user something apply whenever the
+/// broker follows the route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// `User:NAME`.
@@ -270,7 +273,8 @@ impl Exchange {
             .as_text()
     }
 
-    /// The kind by which it chooses among its bindings. It stays [`ExchangeType::Delayed`] only for an invalid declaration.
+    /// The kind by which it chooses among its bindings. It stays [`ExchangeType::Delayed`] only for
+    /// an invalid declaration.
     #[must_use]
     pub fn routing_type(&self) -> ExchangeType {
         let inner = || {

@@ -1,4 +1,5 @@
-//! The names of queues as topics, and of exchanges in ACLs. Different names never give the same result.
+//! The names of queues as topics, and of exchanges in ACLs. Different names never give the same
+//! result.
 
 use std::fmt::Write;
 
@@ -34,7 +35,9 @@ pub fn escaped_host(host: &str) -> String {
     }
 }
 
-/// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened with a digest if too long.
+/// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs
+/// are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened
+/// with a digest if too long.
 #[must_use]
 pub fn queue_topic_name(host: &str, queue: &str) -> String {
     // These prefixes belong to escaped names and to the broker's own topics.
@@ -59,7 +62,8 @@ pub fn queue_topic_name(host: &str, queue: &str) -> String {
     topic
 }
 
-/// The topic resource that stands for an exchange in ACLs. No real topic has an `@`, and Kafka's tools can manage such ACLs.
+/// The topic resource that stands for an exchange in ACLs. No real topic has an `@`, and Kafka's
+/// tools can manage such ACLs.
 #[must_use]
 pub fn exchange_resource(host: &str, exchange: &str) -> String {
     format!("@{}/{exchange}", escaped_host(host))

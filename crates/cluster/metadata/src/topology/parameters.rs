@@ -20,7 +20,8 @@ pub enum Parameter {
     Limit(Limit, Option<u64>),
     /// The routing keys that a user may use at a topic exchange. `None` allows all again.
     TopicPermission(TopicUser, Option<KeyPatterns>),
-    /// A further secret that encrypts the `BCC` keys in records. The broker sets it, and it stays for ever.
+    /// A further secret that encrypts the `BCC` keys in records. The broker sets it, and it stays
+    /// for ever.
     BccSecret(Secret),
 }
 
@@ -157,15 +158,15 @@ impl TopicPermission {
     }
 }
 
-/// Whether `pattern` allows a routing key. Operators write an empty pattern or `^$` to allow nothing, so those do not admit the
-/// empty key either.
+/// Whether `pattern` allows a routing key. Operators write an empty pattern or `^$` to allow
+/// nothing, so those do not admit the empty key either.
 fn allows_key(pattern: &Regex, key: &str) -> bool {
     !matches!(pattern.as_str(), "" | "^$") && pattern.is_match(key)
 }
 
 impl Parameter {
-    /// The virtual host that has to exist for this parameter. A topic permission needs none, because an import restricts its
-    /// users before it creates their virtual hosts.
+    /// The virtual host that has to exist for this parameter. A topic permission needs none,
+    /// because an import restricts its users before it creates their virtual hosts.
     pub(super) fn required_host(&self) -> Option<&Arc<str>> {
         match self {
             Parameter::Description(host, _) => Some(host),
@@ -238,7 +239,8 @@ impl Parameters {
         &self.bcc_secrets
     }
 
-    /// Validates an operator's RabbitMQ parameter, such as a limit or a topic permission, and returns whether it would change anything.
+    /// Validates an operator's RabbitMQ parameter, such as a limit or a topic permission, and
+    /// returns whether it would change anything.
     pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyError> {
         if parameter.text_bytes() > ARGUMENTS_BYTES_MAX {
             return Err(TopologyError::PreconditionFailed(format!(
@@ -287,7 +289,9 @@ impl Parameters {
         Ok(true)
     }
 
-    /// Stores a RabbitMQ parameter: the description of a virtual host, a limit or a topic permission. `None` or an empty description removes it. A secret that encrypts `BCC` routing keys is only ever added.
+    /// Stores a RabbitMQ parameter: the description of a virtual host, a limit or a topic
+    /// permission. `None` or an empty description removes it. A secret that encrypts `BCC` routing
+    /// keys is only ever added.
     pub(super) fn apply(&mut self, parameter: Parameter) {
         match parameter {
             Parameter::Description(host, description) if description == Description::default() => {
@@ -311,7 +315,8 @@ impl Parameters {
         }
     }
 
-    /// Removes the description and the limits of a virtual host. Topic permissions go with the permissions that they restrict.
+    /// Removes the description and the limits of a virtual host. Topic permissions go with the
+    /// permissions that they restrict.
     pub(super) fn remove_host(&mut self, host: &Arc<str>) {
         self.descriptions.remove(host);
         self.limits.remove(&Limit::HostConnections(host.clone()));

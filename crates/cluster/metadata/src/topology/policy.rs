@@ -1,7 +1,8 @@
-//! RabbitMQ's policies: arguments that an operator gives to all queues or exchanges whose names match.
+//! RabbitMQ's policies: arguments that an operator gives to all queues or exchanges whose names
+//! match.
 //!
-//! A policy is not part of a declaration, so programs declare their queues as before. Only one policy applies to each.
-//! One operator policy can lower its limits further.
+//! A policy is not part of a declaration, so programs declare their queues as before. Only one
+//! policy applies to each. One operator policy can lower its limits further.
 
 use fields::{Table, TableBuilder, Value};
 
@@ -58,7 +59,8 @@ const OPERATOR_KEYS: [&str; 9] = [
     "target-group-size",
 ];
 
-/// The prefixes of keys that say how RabbitMQ stores and places a queue. They are accepted and ignored.
+/// The prefixes of keys that say how RabbitMQ stores and places a queue. They are accepted and
+/// ignored.
 const IGNORED_KEYS: [&str; 9] = [
     "ha-",
     "initial-cluster-size",
@@ -153,7 +155,8 @@ impl Policy {
         keys.map(|(key, _)| String::from_utf8_lossy(key).into_owned())
     }
 
-    /// Validates a RabbitMQ policy. Fails for an unknown key, which may be a typing error, and for an invalid value.
+    /// Validates a RabbitMQ policy. Fails for an unknown key, which may be a typing error, and for
+    /// an invalid value.
     pub(super) fn check(&self) -> Result<(), TopologyError> {
         let invalid = |why: &dyn std::fmt::Display| {
             TopologyError::PreconditionFailed(format!("invalid policy {}: {why}", self.name))
@@ -177,7 +180,8 @@ impl Policy {
             } else if key.starts_with("stream-") {
                 value.as_integer().is_some_and(|bytes| bytes >= 0)
             } else if QUEUE_KEYS.iter().any(|(queue_key, _)| *queue_key == key) {
-                // Validate the value as the argument of a made-up queue. A dead-letter routing key needs an exchange.
+                // Validate the value as the argument of a made-up queue. A dead-letter routing key
+                // needs an exchange.
                 let mut arguments = TableBuilder::default();
                 arguments
                     .put(format!("x-{key}"), value)
@@ -239,7 +243,8 @@ impl Policy {
         [PolicyScope::All, PolicyScope::Queues, type_scope].contains(&self.scope)
     }
 
-    /// The first key of the policy that this type of queue does not support. `None` if there is none, or the policy's scope excludes the type.
+    /// The first key of the policy that this type of queue does not support. `None` if there is
+    /// none, or the policy's scope excludes the type.
     #[must_use]
     pub fn inapplicable_key(&self, kind: QueueType) -> Option<String> {
         let is_inapplicable = |key: &[u8]| match kind {
@@ -275,16 +280,19 @@ impl Policy {
     }
 }
 
-/// An integer value as a limit that can be compared. A negative number becomes the highest, because it means no limit.
+/// An integer value as a limit that can be compared. A negative number becomes the highest, because
+/// it means no limit.
 fn comparable_limit(value: Value<'_>) -> Option<u64> {
     value.as_integer().map(i64::cast_unsigned)
 }
 
-/// Merges the keys of a RabbitMQ policy and an operator policy into one encoded table. Of two numbers the lower one counts, and otherwise the operator's value.
+/// Merges the keys of a RabbitMQ policy and an operator policy into one encoded table. Of two
+/// numbers the lower one counts, and otherwise the operator's value.
 pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Policy>) -> Vec<u8> {
     let policy_keys = policy.map(Policy::keys).unwrap_or_default();
     let operator_keys = operator.map(Policy::keys).unwrap_or_default();
-    // The outer `None` means that the table lacks the key, and the inner one that its value is no number.
+    // The outer `None` means that the table lacks the key, and the inner one that its value is no
+    // number.
     let limit_in = |mut keys: Table<'_>, key: &[u8]| {
         keys.find(|(name, _)| *name == key)
             .map(|(_, value)| comparable_limit(value))
@@ -305,7 +313,8 @@ pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Po
         .normalized()
 }
 
-/// The effective arguments of a queue, once the `policy_keys` are merged into those of its declaration. `None` if the result is invalid.
+/// The effective arguments of a queue, once the `policy_keys` are merged into those of its
+/// declaration. `None` if the result is invalid.
 pub(super) fn effective_arguments(
     policy_keys: Table<'_>,
     queue: &QueueDeclaration,

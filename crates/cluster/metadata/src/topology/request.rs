@@ -1,4 +1,5 @@
-//! What clients want of the topology, and the checks of those requests. Callers have checked the permissions.
+//! What clients want of the topology, and the checks of those requests. Callers have checked the
+//! permissions.
 
 use std::sync::Arc;
 
@@ -65,7 +66,8 @@ pub enum TopologyRequest {
         topic: TopicId,
         /// The partition's index.
         partition: i32,
-        /// The provisional end that the leader has seen. After a later change of the policy, the request changes nothing.
+        /// The provisional end that the leader has seen. After a later change of the policy, the
+        /// request changes nothing.
         provisional: i64,
         /// The offset to lower it to.
         end: i64,
@@ -76,10 +78,12 @@ pub enum TopologyRequest {
     DeleteOperatorPolicy(Name),
     /// Set or remove a parameter.
     SetParameter(Parameter),
-    /// Undo [`TopologyRequest::MarkConsumed`], because a client has declared the queue while it had no consumer.
+    /// Undo [`TopologyRequest::MarkConsumed`], because a client has declared the queue while it had
+    /// no consumer.
     ClearConsumed(TopicId, u64),
-    /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in these leader epochs. It
-    /// changes nothing in later ones, because clients may have used the queue at the next leader.
+    /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in
+    /// these leader epochs. It changes nothing in later ones, because clients may have used the
+    /// queue at the next leader.
     DeleteUnusedQueue(TopicId, u64, Vec<i32>),
     /// Delete a queue, and leave its own topic to the other readers of that.
     KeepTopic {
@@ -101,7 +105,8 @@ impl TopologyRequest {
             _ => None,
         }
     }
-    /// The route that the request sets up, if any: a binding, dead-letter exchange, alternate exchange or policy by which the broker passes messages on.
+    /// The route that the request sets up, if any: a binding, dead-letter exchange, alternate
+    /// exchange or policy by which the broker passes messages on.
     #[must_use]
     pub fn route(&self) -> Option<Route> {
         match self {
@@ -142,7 +147,9 @@ fn forbid_default_exchange(name: &str) -> Result<(), TopologyError> {
 }
 
 impl Topology {
-    /// Validates a request about AMQP virtual hosts, exchanges, queues, bindings or policies, and returns whether it would change anything. Clients repeat their declarations all the time, so nodes check this before they ask the controller.
+    /// Validates a request about AMQP virtual hosts, exchanges, queues, bindings or policies, and
+    /// returns whether it would change anything. Clients repeat their declarations all the time, so
+    /// nodes check this before they ask the controller.
     pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, TopologyError> {
         let queue =
             |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|queue| queue.id == *id);
@@ -197,8 +204,8 @@ impl Topology {
                     None => {
                         self.check_new_object(&declaration.name, &declaration.arguments)?;
                         let kind = QueueArguments::read(declaration)?.kind;
-                        // Queues of earlier releases can have this argument, so `QueueArguments::read` accepts it and only new queues are
-                        // checked.
+                        // Queues of earlier releases can have this argument, so
+                        // `QueueArguments::read` accepts it and only new queues are checked.
                         ensure(
                             kind == QueueType::Stream
                                 || parse_table(&declaration.arguments)
@@ -271,7 +278,9 @@ impl Topology {
         }
     }
 
-    /// Checks a request as a dry run, and applies it to this copy of the AMQP topology if it adds something. Returns whether it changes anything. So an import can list its errors before it changes the real topology.
+    /// Checks a request as a dry run, and applies it to this copy of the AMQP topology if it adds
+    /// something. Returns whether it changes anything. So an import can list its errors before it
+    /// changes the real topology.
     pub fn dry_run(&mut self, request: TopologyRequest) -> Result<bool, TopologyError> {
         let is_changed = self.is_changed_by(&request)?;
         let change = match request {
@@ -297,8 +306,8 @@ impl Topology {
         Ok(is_changed)
     }
 
-    /// Makes a declaration without `x-queue-type` a quorum queue, if that is the default of its virtual host and its other
-    /// properties allow it.
+    /// Makes a declaration without `x-queue-type` a quorum queue, if that is the default of its
+    /// virtual host and its other properties allow it.
     pub(crate) fn with_default_type(&self, declaration: QueueDeclaration) -> QueueDeclaration {
         let client_arguments = parse_table(&declaration.arguments);
         let can_be_quorum =
@@ -319,7 +328,8 @@ impl Topology {
         }
     }
 
-    /// Checks what every new object needs: its virtual host exists, and its name and arguments are within their limits.
+    /// Checks what every new object needs: its virtual host exists, and its name and arguments are
+    /// within their limits.
     fn check_new_object(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyError> {
         if !self.has_host(&name.host) {
             return Err(TopologyError::NotFound(format!(
@@ -350,7 +360,8 @@ impl Topology {
         )
     }
 
-    /// Checks the declaration of an exchange. Returns whether it is new; an existing one has to be equivalent.
+    /// Checks the declaration of an exchange. Returns whether it is new; an existing one has to be
+    /// equivalent.
     fn check_exchange(
         &self,
         exchange @ Exchange {
@@ -465,7 +476,8 @@ impl Topology {
     }
 }
 
-/// Fails if the cluster already has `limit` objects of a kind. Otherwise returns `true`, which its callers pass on as "changed".
+/// Fails if the cluster already has `limit` objects of a kind. Otherwise returns `true`, which its
+/// callers pass on as "changed".
 fn check_count_limit(object_kind: &str, count: usize, limit: usize) -> Result<bool, TopologyError> {
     ensure(
         count < limit,

@@ -34,7 +34,9 @@ pub enum Hop<'a> {
 }
 
 impl Topology {
-    /// The AMQP queues that get a message published to the exchange `first`, each once. Follows exchange-to-exchange bindings and alternate exchanges, but no step that `is_allowed` rejects.
+    /// The AMQP queues that get a message published to the exchange `first`, each once. Follows
+    /// exchange-to-exchange bindings and alternate exchanges, but no step that `is_allowed`
+    /// rejects.
     pub fn route<'a>(
         &'a self,
         first: &'a Exchange,
@@ -88,9 +90,11 @@ impl Topology {
         queues
     }
 
-    /// The queues that get a message with the routing key `key` and no properties, if it is published to `amq.topic` in the default virtual host. MQTT shares that exchange with AMQP.
+    /// The queues that get a message with the routing key `key` and no properties, if it is
+    /// published to `amq.topic` in the default virtual host. MQTT shares that exchange with AMQP.
     ///
-    /// Bindings with arguments, such as selectors, never match. No step is followed that `is_allowed` rejects.
+    /// Bindings with arguments, such as selectors, never match. No step is followed that
+    /// `is_allowed` rejects.
     #[must_use]
     pub fn route_shared(
         &self,
@@ -165,7 +169,9 @@ impl Topology {
             .for_each(|binding| on_match(binding));
     }
 
-    /// Calls `on_match` for each binding of the AMQP topic exchange `source` whose pattern matches the routing key. In a pattern, `*` stands for one word and `#` for any number. The empty key has no word.
+    /// Calls `on_match` for each binding of the AMQP topic exchange `source` whose pattern matches
+    /// the routing key. In a pattern, `*` stands for one word and `#` for any number. The empty key
+    /// has no word.
     fn for_each_matching_pattern<'a>(
         &'a self,
         source: &'a Name,
@@ -181,8 +187,8 @@ impl Topology {
             self.for_each_with_key(source, "", on_match);
         }
 
-        // A search through the sorted binding keys. Each entry is a prefix of longer patterns, with the ascending numbers of
-        // words of the routing key that it can match.
+        // A search through the sorted binding keys. Each entry is a prefix of longer patterns, with
+        // the ascending numbers of words of the routing key that it can match.
         let mut pending = vec![(String::new(), vec![0])];
         while let Some((mut pattern, matched_counts)) = pending.pop() {
             let mut next_words: Vec<&str> = matched_counts
@@ -233,7 +239,8 @@ impl Topology {
     }
 }
 
-/// The hash by which a consistent-hash exchange routes a message: of the header or property that its `arguments` name, or else of the routing key.
+/// The hash by which a consistent-hash exchange routes a message: of the header or property that
+/// its `arguments` name, or else of the routing key.
 fn routing_hash(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_>) -> u32 {
     let [header, property] =
         ["hash-header", "hash-property"].map(|key| arguments.get(key).and_then(Value::as_text));
@@ -249,15 +256,17 @@ fn routing_hash(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_
     crc32c_parts(&[&bytes.unwrap_or_default()])
 }
 
-/// The score of a binding for a message with this hash, in rendezvous hashing: the highest score wins. So a binding that comes or
-/// goes moves only its own part of the keys.
+/// The score of a binding for a message with this hash, in rendezvous hashing: the highest score
+/// wins. So a binding that comes or goes moves only its own part of the keys.
 fn rendezvous_score(binding: &Binding, hash: u32) -> f64 {
     let (Target::Queue(name) | Target::Exchange(name)) = &binding.target;
-    // The finalizer of SplitMix64, because a checksum alone would give all bindings related numbers.
+    // The finalizer of SplitMix64, because a checksum alone would give all bindings related
+    // numbers.
     let mut bits = u64::from(crc32c_parts(&[name.as_bytes()])) << 32 | u64::from(hash);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    // A number between 0 and 1, both excluded. The formula below makes a binding's chance to win proportional to its weight.
+    // A number between 0 and 1, both excluded. The formula below makes a binding's chance to win
+    // proportional to its weight.
     let fraction = (f64::from((bits >> 32) as u32) + 0.5) / (f64::from(u32::MAX) + 1.0);
     f64::from(weight_of(&binding.key).unwrap_or(0)) / -fraction.ln()
 }
@@ -267,14 +276,15 @@ pub(super) fn weight_of(key: &str) -> Option<u32> {
     key.parse().ok().filter(|weight| *weight > 0)
 }
 
-/// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of them or any, as `x-match` says.
-/// A void argument asks only for the presence of a header.
+/// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of
+/// them or any, as `x-match` says. A void argument asks only for the presence of a header.
 fn matches_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
     let mode = arguments
         .get("x-match")
         .and_then(Value::as_text)
         .unwrap_or("all");
-    // As in RabbitMQ, arguments that begin with `x-` count only in the modes `all-with-x` and `any-with-x`.
+    // As in RabbitMQ, arguments that begin with `x-` count only in the modes `all-with-x` and
+    // `any-with-x`.
     let mut conditions = arguments.filter(|(name, _)| {
         *name != b"x-match" && (mode.ends_with("-with-x") || !name.starts_with(b"x-"))
     });

@@ -31,8 +31,8 @@ pub struct Queue {
     /// What its arguments mean.
     #[serde(skip)]
     pub arguments: QueueArguments,
-    /// The policy that applies to it; `rules` includes its effect. No policy applies to a queue on an existing topic, whose
-    /// records it could redirect.
+    /// The policy that applies to it; `rules` includes its effect. No policy applies to a queue on
+    /// an existing topic, whose records it could redirect.
     #[serde(skip)]
     pub policy: Option<Arc<Policy>>,
     /// The operator policy that applies to it; `rules` includes its effect too.
@@ -41,7 +41,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// An AMQP queue that reads an existing topic, and is not part of any topology yet. Its id is the lower half of the topic id.
+    /// An AMQP queue that reads an existing topic, and is not part of any topology yet. Its id is
+    /// the lower half of the topic id.
     #[must_use]
     pub fn on_topic(topic: TopicId, declaration: QueueDeclaration) -> Queue {
         let id = topic.0.as_u64_pair().1;
@@ -65,7 +66,8 @@ impl Queue {
     }
 }
 
-/// A provisional [`Topology::retained_dead_letters_end`] is this number plus the version of the metadata. No log reaches it.
+/// A provisional [`Topology::retained_dead_letters_end`] is this number plus the version of the
+/// metadata. No log reaches it.
 pub(crate) const PROVISIONAL_END_MIN: i64 = 1 << 62;
 
 /// The message TTL that a queue had until a policy changed it.
@@ -189,8 +191,8 @@ impl Topology {
         self.quorum_hosts.get(host).is_some()
     }
 
-    /// The user who has set up a route. `None` if that was a super user, a client of a broker without authentication, or one of
-    /// an earlier release.
+    /// The user who has set up a route. `None` if that was a super user, a client of a broker
+    /// without authentication, or one of an earlier release.
     #[must_use]
     pub fn author(&self, route: &Route) -> Option<&Author> {
         self.authors.get(route)
@@ -201,9 +203,10 @@ impl Topology {
         self.authors.iter()
     }
 
-    /// The offset below which a queue drops no message for lack of a dead-letter route, because a policy had promised
-    /// at-least-once dead-lettering for those messages. The change of that policy sets a provisional end above all offsets, and
-    /// the partition's leader lowers it to the end of its committed records.
+    /// The offset below which a queue drops no message for lack of a dead-letter route, because a
+    /// policy had promised at-least-once dead-lettering for those messages. The change of that
+    /// policy sets a provisional end above all offsets, and the partition's leader lowers it to the
+    /// end of its committed records.
     #[must_use]
     pub fn retained_dead_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
         self.retained_dead_letters
@@ -213,7 +216,8 @@ impl Topology {
             .unwrap_or(0)
     }
 
-    /// [`Topology::retained_dead_letters_end`], if the partition's leader has not lowered it yet. Each change of a policy sets another value.
+    /// [`Topology::retained_dead_letters_end`], if the partition's leader has not lowered it yet.
+    /// Each change of a policy sets another value.
     #[must_use]
     pub fn provisional_dead_letters_end(&self, topic: TopicId, partition: i32) -> Option<i64> {
         Some(self.retained_dead_letters_end(topic, partition))
@@ -229,8 +233,9 @@ impl Topology {
             .unwrap_or_default()
     }
 
-    /// If a deleted queue has left its own topic to other readers, the offset after its last message in each partition. The next queue of
-    /// that name owns the topic again, and begins there.
+    /// If a deleted queue has left its own topic to other readers, the offset after its last
+    /// message in each partition. The next queue of that name owns the topic again, and begins
+    /// there.
     #[must_use]
     pub fn queue_starts(&self, topic: TopicId) -> Option<&[i64]> {
         self.queue_starts.get(&topic).map(Vec::as_slice)
@@ -269,7 +274,8 @@ impl Topology {
             .map(|(_, queue)| queue)
     }
 
-    /// A copy of `queue` with the policies that now apply to it, and with the effective arguments that follow from them.
+    /// A copy of `queue` with the policies that now apply to it, and with the effective arguments
+    /// that follow from them.
     fn with_policies(&self, queue: &Queue) -> Queue {
         let name = &queue.declaration.name;
         let declared_arguments = QueueArguments::read(&queue.declaration).unwrap_or_default();
@@ -365,8 +371,8 @@ impl Topology {
             .map(|(_, _, binding)| binding)
     }
 
-    /// Applies one committed change to the AMQP topology, with what follows from it: a removed queue takes its bindings along, for example,
-    /// and a policy is applied to what it matches.
+    /// Applies one committed change to the AMQP topology, with what follows from it: a removed
+    /// queue takes its bindings along, for example, and a policy is applied to what it matches.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::AddHost(host) => {
@@ -503,7 +509,8 @@ impl Topology {
         }
     }
 
-    /// Chooses the policies again for each queue and exchange that had the policy `name`, or that its `new` version matches.
+    /// Chooses the policies again for each queue and exchange that had the policy `name`, or that
+    /// its `new` version matches.
     fn reapply_policies(&mut self, name: &Name, new: Option<&Policy>) {
         let had_policy = |policy: &Option<Arc<Policy>>| {
             policy.as_ref().is_some_and(|current| current.name == *name)
@@ -552,7 +559,8 @@ impl Topology {
         unused
     }
 
-    /// Removes exchanges with their bindings, and then the auto-delete exchanges that this leaves without a binding.
+    /// Removes exchanges with their bindings, and then the auto-delete exchanges that this leaves
+    /// without a binding.
     fn remove_exchanges(&mut self, mut names: Vec<Name>) {
         while let Some(name) = names.pop() {
             self.exchanges.remove(&name);
@@ -625,7 +633,8 @@ impl Topology {
     }
 }
 
-/// The policy of the virtual host with the highest priority, among those that pass `applies`. Of equal ones, the first name wins.
+/// The policy of the virtual host with the highest priority, among those that pass `applies`. Of
+/// equal ones, the first name wins.
 fn best_policy(
     policies: &SharedMap<Name, Arc<Policy>>,
     host: &str,

@@ -32,7 +32,8 @@ impl Retention {
     }
 }
 
-/// Reads an age such as `7D` as milliseconds. The units are RabbitMQ's: `Y`, `M`, `D`, `h`, `m` and `s`.
+/// Reads an age such as `7D` as milliseconds. The units are RabbitMQ's: `Y`, `M`, `D`, `h`, `m` and
+/// `s`.
 #[must_use]
 pub fn parse_age_ms(text: &str) -> Option<i64> {
     const DAY: i64 = 86_400;

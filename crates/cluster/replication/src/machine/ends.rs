@@ -7,6 +7,7 @@ use records::Offset;
 pub struct LogEnds {
     /// The offset after the last record.
     pub log_end: Offset,
-    /// All records below this offset are stored: on stable storage, or in memory if the topic has `durability=relaxed`.
+    /// All records below this offset are stored: on stable storage, or in memory if the topic has
+    /// `durability=relaxed`.
     pub stored_end: Offset,
 }

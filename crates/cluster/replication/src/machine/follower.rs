@@ -11,13 +11,17 @@ use super::injected_bugs::{InjectedBug, is_injected_by_test};
 #[derive(Debug)]
 pub struct Follower {
     leader: NodeId,
-    /// The leader's high watermark, as last reported. Taken only from responses that found this log to be a prefix of the leader's.
+    /// The leader's high watermark, as last reported. Taken only from responses that found this log
+    /// to be a prefix of the leader's.
     leader_high_watermark: Offset,
     /// All records below this offset are stored.
     stored_end: Offset,
-    /// The last leader epoch that may have lost committed records; see [`metadata::Safety::last_loss_epoch`]. Zero if this replica has been in sync since, and so has nothing left to discard.
+    /// The last leader epoch that may have lost committed records; see
+    /// [`metadata::Safety::last_loss_epoch`]. Zero if this replica has been in sync since, and so
+    /// has nothing left to discard.
     last_unclean_epoch: LeaderEpoch,
-    /// Compaction may have removed tombstones and transaction markers below this offset; see [`metadata::Safety::replicated_offset`]. Zero once this log is known to have missed none.
+    /// Compaction may have removed tombstones and transaction markers below this offset; see
+    /// [`metadata::Safety::replicated_offset`]. Zero once this log is known to have missed none.
     tombstones_removed_below: Offset,
 }
 
@@ -37,7 +41,8 @@ pub struct LeaderLogState {
     pub high_watermark: Offset,
     /// Its first offset.
     pub log_start: Offset,
-    /// The diverging epoch and its end offset; see [`LogComparison::Diverges`](super::LogComparison::Diverges).
+    /// The diverging epoch and its end offset; see
+    /// [`LogComparison::Diverges`](super::LogComparison::Diverges).
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }
 
@@ -59,17 +64,19 @@ pub enum FollowerAction {
     Truncate(Offset),
     /// Remove all records, start the log at this offset and fetch again.
     TruncateFully(Offset),
-    /// The leader's log lacks committed records from this offset on. Keep them, stop following, and tell the controller: only an
-    /// operator can decide to discard them.
+    /// The leader's log lacks committed records from this offset on. Keep them, stop following, and
+    /// tell the controller: only an operator can decide to discard them.
     KeepCommitted(Offset),
-    /// The leader may lack committed records, but an operator has decided to discard them, or nothing proves it. Quarantine the records, truncate the log to this offset and fetch again.
+    /// The leader may lack committed records, but an operator has decided to discard them, or
+    /// nothing proves it. Quarantine the records, truncate the log to this offset and fetch again.
     QuarantineAndTruncate(Offset),
     /// The response is stale: the log has changed since the fetch.
     Ignore,
 }
 
 impl Follower {
-    /// The state of the replica on `local_node` when it begins to follow `leader`. `ends` is `None` if the log is not recovered yet.
+    /// The state of the replica on `local_node` when it begins to follow `leader`. `ends` is `None`
+    /// if the log is not recovered yet.
     pub(super) fn new(
         local_node: NodeId,
         leader: NodeId,
@@ -102,7 +109,8 @@ impl Follower {
         self.leader
     }
 
-    /// Decides what to do with the leader's response to the fetch from `fetch_position`: append its batches, or truncate a log that diverges from the leader's or is too old to continue.
+    /// Decides what to do with the leader's response to the fetch from `fetch_position`: append its
+    /// batches, or truncate a log that diverges from the leader's or is too old to continue.
     pub(super) fn on_fetch_response(
         &mut self,
         log: &impl EpochHistory,
@@ -111,8 +119,8 @@ impl Follower {
         high_watermark: Offset,
         committed_records: CommittedRecords,
     ) -> FollowerAction {
-        // Logs with the same end and the same last epoch are the same. The end alone does not tell: the log
-        // may have been truncated and have grown again since.
+        // Logs with the same end and the same last epoch are the same. The end alone does not tell:
+        // the log may have been truncated and have grown again since.
         if fetch_position
             != (FetchPosition {
                 log_end: log.log_end(),
@@ -122,7 +130,8 @@ impl Follower {
             return FollowerAction::Ignore;
         }
 
-        // This log may have missed tombstones or transaction markers that compaction has removed since. It is an old copy, or it began with another leader.
+        // This log may have missed tombstones or transaction markers that compaction has removed
+        // since. It is an old copy, or it began with another leader.
         let may_miss_tombstones = log.log_start() < log.log_end()
             && log.log_end() < self.tombstones_removed_below
             && !is_injected_by_test(InjectedBug::LogWithoutTombstonesIsKept);
@@ -146,7 +155,8 @@ impl Follower {
             } else {
                 epoch
             };
-            // It has a later epoch at `end`, which is evidence only if that offset is committed here.
+            // It has a later epoch at `end`, which is evidence only if that offset is committed
+            // here.
             let lacks_evidence = is_incomparable && end >= high_watermark;
 
             let truncate_to = truncation_offset(log, epoch, end);
@@ -154,7 +164,8 @@ impl Follower {
                 && !is_injected_by_test(InjectedBug::CommittedRecordsAreTruncated);
             let may_discard = committed_records == CommittedRecords::MayDiscard;
             return if missed_unclean_election || (loses_committed && may_discard) {
-                // The high watermark is always a little behind, so any of the records may have been acknowledged.
+                // The high watermark is always a little behind, so any of the records may have been
+                // acknowledged.
                 FollowerAction::QuarantineAndTruncate(truncate_to)
             } else if loses_committed && lacks_evidence && may_miss_tombstones {
                 FollowerAction::TruncateFully(leader.log_start)

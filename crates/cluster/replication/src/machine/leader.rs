@@ -1,6 +1,9 @@
 //! A leader: which replicas are in sync, and what they all have stored.
 //!
-//! A replica counts for the high watermark if the metadata has it in the ISR, if it was proposed to the controller, or if it is about to be ([`FollowerProgress::joining_ticks_left`]). The controller may make a change at any moment after the proposal, and elect a replica that was only just added.
+//! A replica counts for the high watermark if the metadata has it in the ISR, if it was proposed to
+//! the controller, or if it is about to be ([`FollowerProgress::joining_ticks_left`]). The
+//! controller may make a change at any moment after the proposal, and elect a replica that was only
+//! just added.
 
 use std::time::Duration;
 
@@ -10,10 +13,13 @@ use records::Offset;
 use super::ends::LogEnds;
 use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
-/// A replica that is about to join the ISR counts for the high watermark during this many lag checks. It normally takes one more fetch. If it stops fetching just then, the high watermark must not wait for it for long.
+/// A replica that is about to join the ISR counts for the high watermark during this many lag
+/// checks. It normally takes one more fetch. If it stops fetching just then, the high watermark
+/// must not wait for it for long.
 const JOINING_TICKS: u8 = 2;
 
-/// The in-sync replicas other than the leader, with the broker epoch in which each of them had all committed records.
+/// The in-sync replicas other than the leader, with the broker epoch in which each of them had all
+/// committed records.
 pub type IsrFollowers = Vec<(NodeId, i64)>;
 
 /// The state of a leader.
@@ -36,7 +42,8 @@ struct FollowerProgress {
     node: NodeId,
     /// The broker epoch of its last fetch.
     broker_epoch: i64,
-    /// It has stored all records below this offset. `None` before its first fetch in this leader epoch.
+    /// It has stored all records below this offset. `None` before its first fetch in this leader
+    /// epoch.
     stored_end: Option<Offset>,
     /// The metadata has it in the ISR.
     is_in_isr: bool,
@@ -44,7 +51,8 @@ struct FollowerProgress {
     is_proposed_for_isr: bool,
     /// See [`JOINING_TICKS`].
     joining_ticks_left: u8,
-    /// It left the ISR since the last lag check. If it was taken for dead, or stops, its last fetches must not hold back the high watermark.
+    /// It left the ISR since the last lag check. If it was taken for dead, or stops, its last
+    /// fetches must not hold back the high watermark.
     just_left_isr: bool,
     /// Set by a lag check that found it behind.
     catch_up_target: Option<CatchUpTarget>,
@@ -92,7 +100,8 @@ enum LogStartState {
     Complete,
     /// After the leader's, and nobody has looked at the records in between yet.
     LaterUnchecked,
-    /// After the leader's, but it may join: retention would delete the records in between, or the partition cannot spare it.
+    /// After the leader's, but it may join: retention would delete the records in between, or the
+    /// partition cannot spare it.
     LaterAccepted,
     /// After the leader's, and the topic retains the records in between. It stays out of the ISR.
     MissesRetainedRecords,
@@ -105,7 +114,8 @@ impl LogStartState {
 }
 
 impl Leader {
-    /// The state of a replica that begins to lead, with the other replicas in `image` as its followers. `ends` is `None` if the log is not recovered yet.
+    /// The state of a replica that begins to lead, with the other replicas in `image` as its
+    /// followers. `ends` is `None` if the log is not recovered yet.
     pub(super) fn new(
         local_node: NodeId,
         image: &PartitionImage,
@@ -123,7 +133,8 @@ impl Leader {
         leader
     }
 
-    /// Adopts the replicas and the ISR from the metadata. That completes any pending proposal to the controller.
+    /// Adopts the replicas and the ISR from the metadata. That completes any pending proposal to
+    /// the controller.
     pub(super) fn update_replicas_and_isr(&mut self, local_node: NodeId, image: &PartitionImage) {
         self.pending_isr_change = None;
         self.has_eligible_leader_replicas = !image.election_state.eligible.is_empty()
@@ -157,7 +168,9 @@ impl Leader {
         self.stored_end = self.stored_end.max(stored_end);
     }
 
-    /// Records how much a follower has stored. If it has caught up outside the ISR, it begins to count for the high watermark. A newer broker epoch resets what is known of the follower, and a fetch with an older one is ignored.
+    /// Records how much a follower has stored. If it has caught up outside the ISR, it begins to
+    /// count for the high watermark. A newer broker epoch resets what is known of the follower, and
+    /// a fetch with an older one is ignored.
     pub(super) fn on_follower_fetch(
         &mut self,
         fetch: FollowerFetch,
@@ -203,7 +216,9 @@ impl Leader {
             follower.is_lagging = false;
         }
 
-        // With a steady load, the high watermark has always moved on when a follower returns. So a follower that has reached the leader's log end of its last fetch holds back the high watermark, and reaches it with its next fetch.
+        // With a steady load, the high watermark has always moved on when a follower returns. So a
+        // follower that has reached the leader's log end of its last fetch holds back the high
+        // watermark, and reaches it with its next fetch.
         let caught_up =
             fetch.offset >= follower.leader_end_at_last_fetch || fetch.offset >= high_watermark;
         let has_records_to_join =
@@ -218,7 +233,8 @@ impl Leader {
         follower.leader_end_at_last_fetch = log_end;
     }
 
-    /// Sets whether a follower whose log begins after the leader's lacks records that the topic retains, which keeps it out of the ISR.
+    /// Sets whether a follower whose log begins after the leader's lacks records that the topic
+    /// retains, which keeps it out of the ISR.
     pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
         for follower in &mut self.followers {
             if follower.node == node && follower.log_start_state != LogStartState::Complete {
@@ -241,7 +257,8 @@ impl Leader {
             .map(|follower| follower.node)
     }
 
-    /// Advances the timers of all followers. One that is behind gets the current log end as its catch-up target, and counts as lagging if it has not reached that within `max_lag`.
+    /// Advances the timers of all followers. One that is behind gets the current log end as its
+    /// catch-up target, and counts as lagging if it has not reached that within `max_lag`.
     pub(super) fn check_follower_lag(&mut self, now: Duration, max_lag: Duration, log_end: Offset) {
         for follower in &mut self.followers {
             follower.joining_ticks_left = follower.joining_ticks_left.saturating_sub(1);
@@ -259,7 +276,8 @@ impl Leader {
         }
     }
 
-    /// Whether all followers are in the ISR and have reached `log_end`, so that no lag check is needed.
+    /// Whether all followers are in the ISR and have reached `log_end`, so that no lag check is
+    /// needed.
     #[must_use]
     pub fn are_followers_caught_up(&self, log_end: Offset) -> bool {
         self.followers.iter().all(|follower| {
@@ -267,7 +285,9 @@ impl Leader {
         })
     }
 
-    /// The followers of the ISR to propose to the controller, which is pending from now on. `None` if the ISR needs no change, or if an earlier proposal still waits for its response. `is_eligible` says whether a node is alive in the given broker epoch.
+    /// The followers of the ISR to propose to the controller, which is pending from now on. `None`
+    /// if the ISR needs no change, or if an earlier proposal still waits for its response.
+    /// `is_eligible` says whether a node is alive in the given broker epoch.
     pub(super) fn propose_isr(
         &mut self,
         high_watermark: Offset,
@@ -277,12 +297,15 @@ impl Leader {
             if !pending.needs_retry {
                 return None;
             }
-            // An unanswered proposal is repeated unchanged, as the controller may have made the change.
+            // An unanswered proposal is repeated unchanged, as the controller may have made the
+            // change.
             pending.needs_retry = false;
             return Some(pending.followers.clone());
         }
 
-        // Each replica is judged once, because a node can die at any moment. If the proposal were the current ISR, the controller would change nothing, and nothing would end the wait for its decision.
+        // Each replica is judged once, because a node can die at any moment. If the proposal were
+        // the current ISR, the controller would change nothing, and nothing would end the wait for
+        // its decision.
         let belongs_in_isr = |follower: &FollowerProgress| {
             follower.belongs_in_isr(self.epoch_start_offset, high_watermark, &is_eligible)
         };
@@ -307,7 +330,9 @@ impl Leader {
         Some(isr_followers)
     }
 
-    /// Whether there is an ISR to propose to the controller: an unanswered proposal has to be sent again, or a follower has to join or leave. `is_eligible` says whether a node is alive in the given broker epoch.
+    /// Whether there is an ISR to propose to the controller: an unanswered proposal has to be sent
+    /// again, or a follower has to join or leave. `is_eligible` says whether a node is alive in the
+    /// given broker epoch.
     pub(super) fn needs_isr_change(
         &self,
         high_watermark: Offset,
@@ -339,7 +364,9 @@ impl Leader {
         }
     }
 
-    /// The offset that the high watermark may advance to: the lowest end that the leader and its counted followers have stored. `None` if nothing may be committed, because fewer than `min_in_sync` replicas are in sync, or a replica outside the ISR may be elected (KIP-966).
+    /// The offset that the high watermark may advance to: the lowest end that the leader and its
+    /// counted followers have stored. `None` if nothing may be committed, because fewer than
+    /// `min_in_sync` replicas are in sync, or a replica outside the ISR may be elected (KIP-966).
     pub(super) fn committed_end(&self, min_in_sync: usize) -> Option<Offset> {
         if self.followers.is_empty() || is_injected_by_test(InjectedBug::LeaderCommitsAlone) {
             return Some(self.stored_end);
@@ -383,7 +410,8 @@ impl Leader {
             .count()
     }
 
-    /// Whether the metadata names eligible leader replicas (KIP-966) outside the ISR. The leader then commits nothing, whatever this node's settings say.
+    /// Whether the metadata names eligible leader replicas (KIP-966) outside the ISR. The leader
+    /// then commits nothing, whatever this node's settings say.
     #[must_use]
     pub fn has_eligible_leader_replicas(&self) -> bool {
         self.has_eligible_leader_replicas
@@ -436,7 +464,9 @@ impl FollowerProgress {
             .is_none_or(|stored_end| stored_end < log_end)
     }
 
-    /// Whether this follower should be in the ISR. To join, it needs all committed records: those below the high watermark, and those below `epoch_start`, which an earlier leader may have committed. `is_eligible` says whether a node is alive in the given broker epoch.
+    /// Whether this follower should be in the ISR. To join, it needs all committed records: those
+    /// below the high watermark, and those below `epoch_start`, which an earlier leader may have
+    /// committed. `is_eligible` says whether a node is alive in the given broker epoch.
     fn belongs_in_isr(
         &self,
         epoch_start: Option<Offset>,

@@ -1,6 +1,6 @@
-//! Runs the rules through random schedules: a partition with three to five replicas, a controller, messages
-//! that are delayed, lost, repeated and reordered, crashes, power cuts, lost disks, old copies,
-//! compaction, and changes of `min.insync.replicas`. Every step is checked.
+//! Runs the rules through random schedules: a partition with three to five replicas, a controller,
+//! messages that are delayed, lost, repeated and reordered, crashes, power cuts, lost disks, old
+//! copies, compaction, and changes of `min.insync.replicas`. Every step is checked.
 //!
 //! A seed determines a schedule completely. `REPLICATION_SEED=123 cargo test -p walser-replication
 //! schedules` prints the steps of one, `REPLICATION_SCHEDULES=50000` runs that many.

@@ -383,7 +383,8 @@ fn a_follower_deposes_a_leader_that_lacks_its_epoch_only_with_evidence() {
     );
 }
 
-/// A copy that begins at offset 100. Compaction had removed everything before its first batch, which is at 150 and has epoch 2.
+/// A copy that begins at offset 100. Compaction had removed everything before its first batch,
+/// which is at 150 and has epoch 2.
 struct CompactedCopy;
 
 impl EpochHistory for CompactedCopy {

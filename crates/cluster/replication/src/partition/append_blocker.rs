@@ -1,16 +1,19 @@
-//! Stops the appends to a partition, so that what a caller finds there stays true until it has acted.
+//! Stops the appends to a partition, so that what a caller finds there stays true until it has
+//! acted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Partition;
 
-/// While this exists, the partition rejects appends as if this node did not lead it. Writers try again, as they do during a change of leader.
+/// While this exists, the partition rejects appends as if this node did not lead it. Writers try
+/// again, as they do during a change of leader.
 #[derive(Debug)]
 pub struct AppendBlocker(Arc<Partition>);
 
 impl Partition {
-    /// Rejects appends until the returned guard is dropped. No append is under way when this returns.
+    /// Rejects appends until the returned guard is dropped. No append is under way when this
+    /// returns.
     #[must_use]
     pub fn block_appends(self: &Arc<Partition>) -> AppendBlocker {
         // An append holds this lock for reading.

@@ -11,7 +11,8 @@ use super::{AckError, AppendedBatches, LeaderInfo, Partition, PartitionAppendErr
 use crate::machine;
 
 impl Partition {
-    /// Appends batches as the leader, if at least `min_isr_size` replicas are in sync. [`Partition::ack_outcome`] says whether they are acknowledged.
+    /// Appends batches as the leader, if at least `min_isr_size` replicas are in sync.
+    /// [`Partition::ack_outcome`] says whether they are acknowledged.
     pub fn append(
         self: &Arc<Partition>,
         batches: &[u8],
@@ -23,7 +24,9 @@ impl Partition {
         })
     }
 
-    /// Appends a client's batches as the leader, if at least `min_isr_size` replicas are in sync. Unlike [`Partition::append`], it removes stamps (headers that the broker vouches for) that are not true of that client.
+    /// Appends a client's batches as the leader, if at least `min_isr_size` replicas are in sync.
+    /// Unlike [`Partition::append`], it removes stamps (headers that the broker vouches for) that
+    /// are not true of that client.
     pub fn append_from_client(
         self: &Arc<Partition>,
         batches: &[u8],
@@ -36,7 +39,8 @@ impl Partition {
         })
     }
 
-    /// Runs `write` on the log with the current leader epoch, if this node leads with at least `min_isr_size` replicas in sync, and the partition is no read-only mirror.
+    /// Runs `write` on the log with the current leader epoch, if this node leads with at least
+    /// `min_isr_size` replicas in sync, and the partition is no read-only mirror.
     pub(super) fn append_with(
         self: &Arc<Partition>,
         min_isr_size: usize,
@@ -45,7 +49,9 @@ impl Partition {
         self.append_as(Writer::Anybody, min_isr_size, write)
     }
 
-    /// Runs `write` on the log as the leader, if `writer` is the one that the partition allows and at least `min_isr_size` replicas are in sync. Opens the log if it is closed, as often as needed.
+    /// Runs `write` on the log as the leader, if `writer` is the one that the partition allows and
+    /// at least `min_isr_size` replicas are in sync. Opens the log if it is closed, as often as
+    /// needed.
     pub(super) fn append_as(
         self: &Arc<Partition>,
         writer: Writer,
@@ -85,7 +91,8 @@ impl Partition {
                 needed: min_isr_size,
             });
         }
-        // While a replica outside the ISR may be elected (KIP-966), nothing is committed until one more replica is in sync.
+        // While a replica outside the ISR may be elected (KIP-966), nothing is committed until one
+        // more replica is in sync.
         if leader_info.has_eligible_leader_replicas && min_isr_size > 0 {
             return Err(PartitionAppendError::NotEnoughReplicas {
                 in_sync: isr_size,
@@ -95,7 +102,8 @@ impl Partition {
         Ok(leader_info)
     }
 
-    /// Runs `write` on an open log while the role cannot change. Then requests the sync, and notifies the followers.
+    /// Runs `write` on an open log while the role cannot change. Then requests the sync, and
+    /// notifies the followers.
     fn append_to_open_log(
         self: &Arc<Partition>,
         log: &Arc<Log>,
@@ -124,7 +132,8 @@ impl Partition {
 
         // The batches count as stored once they are durable, or at once with `durability=relaxed`.
         if log.durable_end() > info.last_offset {
-            // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
+            // Another sync, such as a checkpoint, may have included the batches. It notifies
+            // nobody.
             self.record_stored(|| log.durable_end());
         } else if log.requires_sync_before_ack() {
             self.storage.syncer.on_append(log, &info);
@@ -142,14 +151,16 @@ impl Partition {
         })
     }
 
-    /// Whether records that were appended in `epoch` and end at `end_offset` are committed, or why they will never be acknowledged here. `None` if that is not decided yet.
+    /// Whether records that were appended in `epoch` and end at `end_offset` are committed, or why
+    /// they will never be acknowledged here. `None` if that is not decided yet.
     #[must_use]
     pub fn ack_outcome(
         &self,
         end_offset: Offset,
         epoch: LeaderEpoch,
     ) -> Option<Result<(), AckError>> {
-        // The high watermark is read first. If the epoch is unchanged afterwards, these very records have reached it.
+        // The high watermark is read first. If the epoch is unchanged afterwards, these very
+        // records have reached it.
         let high_watermark = self.high_watermark();
         let current_epoch = self.leader_epoch();
         match machine::is_committed(end_offset, epoch, high_watermark, current_epoch) {

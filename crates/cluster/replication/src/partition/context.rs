@@ -1,7 +1,8 @@
-//! What the partitions of a node share: facts about the cluster, and the queues in which they leave work for the replicator and the broker.
+//! What the partitions of a node share: facts about the cluster, and the queues in which they leave
+//! work for the replicator and the broker.
 //!
-//! Nothing here starts a task. The locks are held for a few instructions. They come after those of a partition, and none of
-//! them is held while a partition is called.
+//! Nothing here starts a task. The locks are held for a few instructions. They come after those of
+//! a partition, and none of them is held while a partition is called.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -88,7 +89,8 @@ impl<T> WorkQueue<T> {
         self.wakeup.notified().await;
     }
 
-    /// Drops all items, also later ones. A partition and its context would otherwise keep each other alive.
+    /// Drops all items, also later ones. A partition and its context would otherwise keep each
+    /// other alive.
     pub fn close(&self) {
         let items = self.items.lock().take();
         // Dropped after the lock is released, because that may drop a partition.
@@ -106,7 +108,8 @@ pub struct ReplicationContext {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) nodes: ArcSwap<ClusterNodes>,
-    /// By leader: the partitions that began or ceased to follow it, or whose position has to be reported again.
+    /// By leader: the partitions that began or ceased to follow it, or whose position has to be
+    /// reported again.
     fetcher_queues: Mutex<BTreeMap<NodeId, Arc<WorkQueue>>>,
     /// The leaders that have no fetcher yet.
     pub(crate) new_leaders: WorkQueue<NodeId>,
@@ -149,7 +152,8 @@ impl ReplicationContext {
         }
     }
 
-    /// The work queue of the task that fetches from `leader`. The first call for a leader has the replicator start that task.
+    /// The work queue of the task that fetches from `leader`. The first call for a leader has the
+    /// replicator start that task.
     pub(crate) fn fetcher_queue(&self, leader: NodeId) -> Arc<WorkQueue> {
         let mut queues = self.fetcher_queues.lock();
         let queue = queues.entry(leader).or_insert_with(|| {
@@ -184,7 +188,8 @@ impl ReplicationContext {
         !self.nodes.load().peers.is_empty()
     }
 
-    /// Whether a node may join ISRs: its process with this broker epoch is alive, and it is not demoted for being slow, unless `demoted` allows that.
+    /// Whether a node may join ISRs: its process with this broker epoch is alive, and it is not
+    /// demoted for being slow, unless `demoted` allows that.
     pub(super) fn is_isr_eligible(
         &self,
         node: NodeId,
@@ -215,7 +220,8 @@ impl ReplicationContext {
             .map(|peer| peer.address.clone())
     }
 
-    /// Records that this node's data directory is, or may be, an old copy. Call it before any partition is created.
+    /// Records that this node's data directory is, or may be, an old copy. Call it before any
+    /// partition is created.
     pub fn mark_data_dir_stale(&self) {
         self.may_data_dir_be_stale.store(true, Ordering::Release);
     }
@@ -229,12 +235,14 @@ impl ReplicationContext {
         self.events.wait_for_any_commit().await;
     }
 
-    /// Waits until the high watermark of a replicated partition has moved since the last call. Returns the partitions whose committed records were truncated meanwhile.
+    /// Waits until the high watermark of a replicated partition has moved since the last call.
+    /// Returns the partitions whose committed records were truncated meanwhile.
     pub async fn wait_for_replicated_commit(&self) -> Vec<PartitionId> {
         self.events.wait_for_replicated_commit().await
     }
 
-    /// Waits until followers on this node cannot store records, and takes their partitions. They come again while that lasts.
+    /// Waits until followers on this node cannot store records, and takes their partitions. They
+    /// come again while that lasts.
     pub async fn wait_for_unwritable_followers(&self) -> Vec<PartitionAtEpoch> {
         self.events.wait_for_unwritable_followers().await
     }
@@ -244,7 +252,8 @@ impl ReplicationContext {
         self.events.wait_for_damaged_replicas().await
     }
 
-    /// Waits until replicas on this node ask for another leader, and takes their partitions. Either a follower has committed records that its leader lacks, or a leader cannot use its log.
+    /// Waits until replicas on this node ask for another leader, and takes their partitions. Either
+    /// a follower has committed records that its leader lacks, or a leader cannot use its log.
     pub async fn wait_for_election_requests(&self) -> Vec<PartitionAtEpoch> {
         self.events.wait_for_election_requests().await
     }

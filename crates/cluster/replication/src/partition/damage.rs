@@ -11,7 +11,9 @@ use records::Offset;
 use super::Partition;
 
 impl Partition {
-    /// Reports that the log seems to be damaged, so that the broker repairs it from another replica. Returns whether a reader should wait for that: not if there is no other replica, or if a repair of this very damage has already failed.
+    /// Reports that the log seems to be damaged, so that the broker repairs it from another
+    /// replica. Returns whether a reader should wait for that: not if there is no other replica, or
+    /// if a repair of this very damage has already failed.
     pub fn report_damage(self: &Arc<Partition>) -> bool {
         let is_replicated = self.replica_count() > 1;
         if is_replicated {
@@ -21,7 +23,9 @@ impl Partition {
             && self.unrepairable_damage_digest.load(Ordering::Relaxed) != self.damage_digest()
     }
 
-    /// Reports the error of a read, if it is damage. Returns whether the reader should wait for a repair from another replica. With other replicas and a working disk, it always does for damage that is not quarantined yet.
+    /// Reports the error of a read, if it is damage. Returns whether the reader should wait for a
+    /// repair from another replica. With other replicas and a working disk, it always does for
+    /// damage that is not quarantined yet.
     pub fn report_read_error(self: &Arc<Partition>, error: &ReadError) -> bool {
         let is_new = !matches!(error, ReadError::Quarantined { .. });
         error.is_damage()
@@ -29,7 +33,8 @@ impl Partition {
                 || (is_new && self.replica_count() > 1 && self.log_dir_failure().is_none()))
     }
 
-    /// Whether the records of a damaged offset range have no good copy on any replica. A consumer may then skip them.
+    /// Whether the records of a damaged offset range have no good copy on any replica. A consumer
+    /// may then skip them.
     #[must_use]
     pub fn is_lost(&self, damage: &DamagedRange) -> bool {
         self.replica_count() == 1
@@ -64,7 +69,8 @@ impl Partition {
         client::murmur2(&Vec::from_iter(bounds.flat_map(i64::to_le_bytes))) | 1
     }
 
-    /// Sets the damage that no other replica can repair, so that readers stop waiting. They wait again when more is found.
+    /// Sets the damage that no other replica can repair, so that readers stop waiting. They wait
+    /// again when more is found.
     pub fn set_unrepairable_damage(&self, digest: Option<u32>) {
         self.unrepairable_damage_digest
             .store(digest.unwrap_or(0), Ordering::Relaxed);

@@ -27,13 +27,15 @@ impl Partition {
         Timestamp(self.context.env.clock.wall_ms())
     }
 
-    /// The timestamp for a new record. While the nodes' clocks disagree, it is the latest possible time, so that the record does not expire early.
+    /// The timestamp for a new record. While the nodes' clocks disagree, it is the latest possible
+    /// time, so that the record does not expire early.
     #[must_use]
     pub fn new_record_timestamp(&self) -> Timestamp {
         Timestamp(self.context.env.clock.latest_ms())
     }
 
-    /// Delivers delayed records that are due by appending copies of them, if the leader epoch is still `epoch`. After that epoch, another leader may have delivered them.
+    /// Delivers delayed records that are due by appending copies of them, if the leader epoch is
+    /// still `epoch`. After that epoch, another leader may have delivered them.
     pub fn append_delayed(
         self: &Arc<Partition>,
         batch: &[u8],

@@ -1,5 +1,6 @@
-//! What the replicas of a node have to tell the broker: high watermarks that have moved, logs that were truncated, leaders
-//! that have to be replaced, and replicas that cannot write or are damaged. Nothing here has a timer.
+//! What the replicas of a node have to tell the broker: high watermarks that have moved, logs that
+//! were truncated, leaders that have to be replaced, and replicas that cannot write or are damaged.
+//! Nothing here has a timer.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,8 @@ use tokio::sync::Notify;
 
 use crate::partition::{Partition, PartitionId};
 
-/// Events that partitions record, and that tasks of the broker wait for. Each kind has one such task.
+/// Events that partitions record, and that tasks of the broker wait for. Each kind has one such
+/// task.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaEvents {
     replicated_commit: Signal,
@@ -27,7 +29,8 @@ pub(super) struct ReplicaEvents {
     became_damaged: Notify,
 }
 
-/// Wakes one task. Raising it costs one atomic load, except for the first time after the task has woken.
+/// Wakes one task. Raising it costs one atomic load, except for the first time after the task has
+/// woken.
 #[derive(Debug, Default)]
 struct Signal {
     is_raised: AtomicBool,
@@ -52,7 +55,8 @@ impl Signal {
 }
 
 impl ReplicaEvents {
-    /// Records that the high watermark of a partition has moved. Only that of a replicated partition has to be checkpointed.
+    /// Records that the high watermark of a partition has moved. Only that of a replicated
+    /// partition has to be checkpointed.
     pub(super) fn record_commit(&self, replica_count: usize) {
         self.any_commit.raise();
         if replica_count > 1 {
@@ -104,7 +108,8 @@ impl ReplicaEvents {
         damaged.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Has the broker ask the controller to replace the partition's leader, which lacks committed records or cannot use its log.
+    /// Has the broker ask the controller to replace the partition's leader, which lacks committed
+    /// records or cannot use its log.
     pub(super) fn request_election(&self, partition: PartitionAtEpoch) {
         let mut requests = self.election_requests.lock();
         if !requests.contains(&partition) {

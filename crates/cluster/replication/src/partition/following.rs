@@ -1,6 +1,8 @@
-//! The follower's side: reports this replica's fetch position, and applies the leader's responses to the log.
+//! The follower's side: reports this replica's fetch position, and applies the leader's responses
+//! to the log.
 //!
-//! A position is reported only once all records below it are stored. So it is also an acknowledgement.
+//! A position is reported only once all records below it are stored. So it is also an
+//! acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +21,9 @@ use crate::machine::history::EpochHistory;
 /// Soft limit for one partition in a response, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 
-/// Takes the place of the high watermark in a response that makes a follower truncate its whole log. It says that the leader's log start was not set explicitly, so the follower first quarantines its older records.
+/// Takes the place of the high watermark in a response that makes a follower truncate its whole
+/// log. It says that the leader's log start was not set explicitly, so the follower first
+/// quarantines its older records.
 pub(super) const QUARANTINE_SENTINEL: Offset = Offset(-1);
 
 /// The position from which a replica continues to fetch, or why it has none now.
@@ -58,7 +62,9 @@ pub(crate) enum FetchOutcome {
 }
 
 impl Partition {
-    /// Hands the partition to the fetcher for its current leader, if it follows one, and tells the previous fetcher to drop it. A fetcher checks for each partition in its queue whether that still follows its leader.
+    /// Hands the partition to the fetcher for its current leader, if it follows one, and tells the
+    /// previous fetcher to drop it. A fetcher checks for each partition in its queue whether that
+    /// still follows its leader.
     pub(super) fn update_fetcher(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         let leader = match state.replica.role() {
@@ -92,7 +98,8 @@ impl Partition {
         }
     }
 
-    /// Starts the sync of the fetched batches. All partitions of a response are appended first, so that they share it.
+    /// Starts the sync of the fetched batches. All partitions of a response are appended first, so
+    /// that they share it.
     pub(crate) fn start_sync(&self) {
         self.storage.syncer.wake();
     }
@@ -104,13 +111,16 @@ impl Partition {
             && matches!(state.replica.role(), Role::Follower(follower) if follower.leader() == leader)
     }
 
-    /// The position from which this replica continues to fetch from `leader`. A position acknowledges all records below it, so this first requests a sync if some are not stored yet. `wait` says whether it may block to open the log.
+    /// The position from which this replica continues to fetch from `leader`. A position
+    /// acknowledges all records below it, so this first requests a sync if some are not stored yet.
+    /// `wait` says whether it may block to open the log.
     pub(crate) fn next_fetch_position(
         self: &Arc<Partition>,
         leader: NodeId,
         wait: DiskWait,
     ) -> NextFetch {
-        // Read before the log. If the role changes meanwhile, the leader or `apply_fetch_response` rejects this epoch.
+        // Read before the log. If the role changes meanwhile, the leader or `apply_fetch_response`
+        // rejects this epoch.
         let epoch = self.leader_epoch();
         if !self.follows(leader) {
             return NextFetch::NotFollowing;
@@ -128,7 +138,8 @@ impl Partition {
                     return NextFetch::RetryLater;
                 }
 
-                // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
+                // Another sync, such as a checkpoint, may have included the records. It notifies
+                // nobody.
                 self.record_stored(|| log_ends_of(&log).stored_end);
                 bounds_of(&log)
             }
@@ -156,7 +167,8 @@ impl Partition {
         })
     }
 
-    /// Applies the leader's response to the fetch from `position`: appends its batches, or truncates the log. Reopens a closed log if `wait` allows blocking.
+    /// Applies the leader's response to the fetch from `position`: appends its batches, or
+    /// truncates the log. Reopens a closed log if `wait` allows blocking.
     pub(crate) fn apply_fetch_response(
         self: &Arc<Partition>,
         position: &ReplicaPosition,
@@ -180,7 +192,9 @@ impl Partition {
         }
     }
 
-    /// Appends the batches of the leader's response, or truncates the log as the state machine demands, and follows the leader's log start. Fails with [`LogError::Closed`] if the log has to be opened.
+    /// Appends the batches of the leader's response, or truncates the log as the state machine
+    /// demands, and follows the leader's log start. Fails with [`LogError::Closed`] if the log has
+    /// to be opened.
     fn try_apply_fetch_response(
         self: &Arc<Partition>,
         position: &ReplicaPosition,
@@ -251,7 +265,8 @@ impl Partition {
             None => return Ok(FetchOutcome::Unchanged),
         };
 
-        // The log start follows the leader's even if the append fails: that is how a full disk gets free space.
+        // The log start follows the leader's even if the append fails: that is how a full disk gets
+        // free space.
         let append_result = match action {
             FollowerAction::Append if has_batches => {
                 self.append_fetched_batches(&log, &response.batches, position.leader_epoch)
@@ -326,7 +341,8 @@ impl Partition {
         Ok(FetchOutcome::PositionChanged)
     }
 
-    /// Asks the controller for another leader, because the log of the one in `epoch` ends at `leader_end` and lacks committed records.
+    /// Asks the controller for another leader, because the log of the one in `epoch` ends at
+    /// `leader_end` and lacks committed records.
     fn report_leader_lacks_records(&self, epoch: LeaderEpoch, leader_end: Offset) {
         tracing::error!(
             topic = %self.id.topic, partition = self.id.index, %leader_end,
@@ -342,7 +358,8 @@ impl Partition {
         });
     }
 
-    /// Quarantines the records that `action` will truncate, if they may have been committed: copies them to a separate directory for the operator.
+    /// Quarantines the records that `action` will truncate, if they may have been committed: copies
+    /// them to a separate directory for the operator.
     fn quarantine_before_truncation(
         &self,
         log: &Log,
@@ -354,7 +371,9 @@ impl Partition {
             self.last_log_comparison_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
         match action {
             FollowerAction::QuarantineAndTruncate(from) => self.quarantine_from(log, from),
-            // This replica missed the last comparison of logs, which elects a leader after a crash. The leader may run from an old disk snapshot, which only this replica's records would have revealed.
+            // This replica missed the last comparison of logs, which elects a leader after a crash.
+            // The leader may run from an old disk snapshot, which only this replica's records would
+            // have revealed.
             FollowerAction::Truncate(from) if missed_log_comparison => {
                 self.quarantine_from(log, from)
             }
@@ -366,7 +385,8 @@ impl Partition {
         }
     }
 
-    /// Clamps the high watermark to a log that was just truncated. If it went back, committed records are gone: reports that, and lowers the checkpoint on disk too.
+    /// Clamps the high watermark to a log that was just truncated. If it went back, committed
+    /// records are gone: reports that, and lowers the checkpoint on disk too.
     pub(super) fn on_log_truncated(&self, log: &Log) -> Result<(), LogError> {
         let mut state = self.state.lock();
         let previous_high_watermark = state.replica.high_watermark();
@@ -384,7 +404,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Asks the state machine what to do with the leader's response to the fetch from `position`, and publishes the high watermark if that moved.
+    /// Asks the state machine what to do with the leader's response to the fetch from `position`,
+    /// and publishes the high watermark if that moved.
     fn decide_follower_action(
         &self,
         log: &impl EpochHistory,
@@ -415,7 +436,8 @@ impl Partition {
         action
     }
 
-    /// Appends those of the leader's batches that the log lacks, and queues their sync. `epoch` is the leader epoch of the fetch.
+    /// Appends those of the leader's batches that the log lacks, and queues their sync. `epoch` is
+    /// the leader epoch of the fetch.
     fn append_fetched_batches(
         &self,
         log: &Arc<Log>,
@@ -423,7 +445,8 @@ impl Partition {
         epoch: LeaderEpoch,
     ) -> Result<FetchOutcome, LogError> {
         log.touch();
-        // To an empty follower, the leader may send the state of earlier producers as the first batch.
+        // To an empty follower, the leader may send the state of earlier producers as the first
+        // batch.
         if log.log_start() == log.log_end() {
             log.inherit_producers(batches)?;
         }
@@ -433,8 +456,8 @@ impl Partition {
             return Ok(FetchOutcome::PositionChanged);
         }
 
-        // A deposed leader may have replaced the end of its file while it sent it. Its own records, followed by
-        // those of its successor, would hide from the successor that this log diverges.
+        // A deposed leader may have replaced the end of its file while it sent it. Its own records,
+        // followed by those of its successor, would hide from the successor that this log diverges.
         let has_later_epoch = records::batches(batches)
             .map_while(Result::ok)
             .any(|batch| batch.header.leader_epoch > epoch);
@@ -468,7 +491,8 @@ impl Partition {
         }
     }
 
-    /// Reports that this follower cannot store records, and returns whether to try again later or to stop.
+    /// Reports that this follower cannot store records, and returns whether to try again later or
+    /// to stop.
     fn handle_storage_error(&self, error: &LogError) -> FetchOutcome {
         // The log reports failures of its disk itself.
         tracing::debug!(
@@ -482,7 +506,8 @@ impl Partition {
     }
 }
 
-/// The batches in `bytes` that a log with this end does not have yet. A response can be late, and repeat what another one has brought in the same epoch.
+/// The batches in `bytes` that a log with this end does not have yet. A response can be late, and
+/// repeat what another one has brought in the same epoch.
 fn skip_duplicate_batches(bytes: &[u8], log_end: Offset) -> &[u8] {
     let duplicate_len = records::batches(bytes)
         .map_while(Result::ok)

@@ -1,6 +1,8 @@
-//! The leader's upkeep of the ISR: it notices replicas that lag or have caught up, and queues the changes to propose to the controller.
+//! The leader's upkeep of the ISR: it notices replicas that lag or have caught up, and queues the
+//! changes to propose to the controller.
 //!
-//! The state machine decides who belongs to the ISR. The replicator has the timer, and hands out the changes.
+//! The state machine decides who belongs to the ISR. The replicator has the timer, and hands out
+//! the changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +15,8 @@ use super::{Partition, PartitionState};
 use crate::machine::Role;
 
 impl Partition {
-    /// On a leader with followers, queues an ISR change if one is needed, and has the replicator check the partition for lagging followers. The caller holds the lock on `state`.
+    /// On a leader with followers, queues an ISR change if one is needed, and has the replicator
+    /// check the partition for lagging followers. The caller holds the lock on `state`.
     pub(super) fn schedule_isr_checks(self: &Arc<Partition>, state: &mut PartitionState) {
         let Role::Leader(leader) = state.replica.role() else {
             return;
@@ -42,7 +45,8 @@ impl Partition {
                 .is_some_and(|ends| ends.log_end > self.high_watermark())
     }
 
-    /// On a leader, marks the followers that have been behind for longer than `max_lag`, and queues an ISR change if one is needed. Returns whether the partition has to be checked again.
+    /// On a leader, marks the followers that have been behind for longer than `max_lag`, and queues
+    /// an ISR change if one is needed. Returns whether the partition has to be checked again.
     pub(crate) fn check_follower_lag(
         self: &Arc<Partition>,
         now: Duration,
@@ -58,7 +62,8 @@ impl Partition {
         }
 
         let Some(log_end) = log_end else {
-            // The log is being opened or closed. One that was never open is watched once a follower fetches from it.
+            // The log is being opened or closed. One that was never open is watched once a follower
+            // fetches from it.
             state.is_lag_watched = self.are_offsets_known.load(Ordering::Acquire);
             return state.is_lag_watched;
         };
@@ -78,7 +83,9 @@ impl Partition {
         needs_another_check
     }
 
-    /// Returns a predicate for whether a node, in a broker epoch, may join the ISR. A broker that was demoted for being slow may only if the ISR is too small without it, or the partition is being reassigned.
+    /// Returns a predicate for whether a node, in a broker epoch, may join the ISR. A broker that
+    /// was demoted for being slow may only if the ISR is too small without it, or the partition is
+    /// being reassigned.
     pub(super) fn isr_eligibility<'a>(
         &'a self,
         state: &PartitionState,
@@ -107,7 +114,8 @@ impl Partition {
         })
     }
 
-    /// Records that the controller rejected an ISR change, or did not respond if `error` is `None`. Returns whether to check the ISR again after a moment.
+    /// Records that the controller rejected an ISR change, or did not respond if `error` is `None`.
+    /// Returns whether to check the ISR again after a moment.
     pub(crate) fn on_isr_change_failed(
         &self,
         change: &IsrChange,
@@ -128,7 +136,8 @@ impl Partition {
                 state.replica.on_isr_change_unanswered();
                 None
             }
-            // The partition has changed, maybe through this very change, and the metadata will say how.
+            // The partition has changed, maybe through this very change, and the metadata will say
+            // how.
             Some(
                 ControllerError::InvalidUpdateVersion { .. }
                 | ControllerError::FencedLeaderEpoch { .. }

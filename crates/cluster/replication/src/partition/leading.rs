@@ -1,6 +1,8 @@
 //! The leader's side: what each follower has, and what it gets.
 //!
-//! A follower's session reports the partition once, with the follower's position. Then the partition waits until it has more, and puts itself in the queue of that session. An idle partition is in no queue.
+//! A follower's session reports the partition once, with the follower's position. Then the
+//! partition waits until it has more, and puts itself in the queue of that session. An idle
+//! partition is in no queue.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +31,8 @@ pub(super) struct AttachedFollower {
     pub session: Arc<FetchSession>,
     /// Where the next batches for the follower begin.
     pub position: ReplicaPosition,
-    /// The follower has stored all records below this offset. Only a [window](super::window) lets `position` pass it.
+    /// The follower has stored all records below this offset. Only a [window](super::window) lets
+    /// `position` pass it.
     pub stored_end: Offset,
     /// What was sent since the follower last acknowledged anything.
     pub unacked_bytes: usize,
@@ -88,7 +91,8 @@ struct FollowerRead {
 }
 
 impl AttachedFollower {
-    /// Queues the new high watermark or log start for a follower that has caught up. Any other follower gets them with its next batches.
+    /// Queues the new high watermark or log start for a follower that has caught up. Any other
+    /// follower gets them with its next batches.
     pub(super) fn queue_offset_update(&mut self, timing: OffsetUpdateTiming) {
         if !self.is_offset_update_queued && self.is_caught_up {
             self.is_offset_update_queued = self.session.add_offset_update(&self.partition);
@@ -121,7 +125,8 @@ impl PartitionState {
 }
 
 impl Partition {
-    /// Records the fetch position that a follower has reported in `session`, and queues the partition for that session's next response.
+    /// Records the fetch position that a follower has reported in `session`, and queues the
+    /// partition for that session's next response.
     pub(crate) fn attach_follower(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -169,7 +174,8 @@ impl Partition {
             Some(existing) if Arc::ptr_eq(&existing.session, session) => {
                 let mut sent_offsets = existing.sent_offsets;
 
-                // The follower drops late responses to its last position, so it has to get the offsets again.
+                // The follower drops late responses to its last position, so it has to get the
+                // offsets again.
                 sent_offsets.log_start = NOT_SENT;
                 *existing = AttachedFollower {
                     sent_offsets,
@@ -186,15 +192,16 @@ impl Partition {
         session.mark_ready(self);
     }
 
-    /// Tells the followers about a new log start. To be called after records were deleted from the front of
-    /// the log.
+    /// Tells the followers about a new log start. To be called after records were deleted from the
+    /// front of the log.
     pub fn announce_log_start(&self) {
         for follower in &mut self.state.lock().followers {
             follower.queue_offset_update(OffsetUpdateTiming::WithNextResponse);
         }
     }
 
-    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each comes with its log start offset, and whether that keeps it out of the ISR.
+    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each
+    /// comes with its log start offset, and whether that keeps it out of the ISR.
     #[must_use]
     pub fn followers_with_later_log_start(&self) -> Vec<(NodeId, Offset, bool)> {
         let leader_start = self.local_start();
@@ -210,19 +217,22 @@ impl Partition {
             .collect()
     }
 
-    /// Sets whether a follower's log begins so late that it lacks records that the topic retains. It stays out of the ISR for that long.
+    /// Sets whether a follower's log begins so late that it lacks records that the topic retains.
+    /// It stays out of the ISR for that long.
     pub fn set_starts_late(self: &Arc<Partition>, node: NodeId, is_late: bool) {
         let mut state = self.state.lock();
         state.replica.set_starts_late(node, is_late);
         self.schedule_isr_checks(&mut state);
     }
 
-    /// Records that a consumer was sent to a follower (KIP-392). From now on, followers get each new high watermark at once.
+    /// Records that a consumer was sent to a follower (KIP-392). From now on, followers get each
+    /// new high watermark at once.
     pub fn enable_follower_reads(&self) {
         self.state.lock().offset_update_timing = OffsetUpdateTiming::Immediately;
     }
 
-    /// Queues the partition again for the followers whose last fetch position is not served yet, such as those that wait for the throttle.
+    /// Queues the partition again for the followers whose last fetch position is not served yet,
+    /// such as those that wait for the throttle.
     pub(super) fn requeue_unserved_followers(self: &Arc<Partition>) {
         let state = self.state.lock();
         for follower in &state.followers {
@@ -232,7 +242,9 @@ impl Partition {
         }
     }
 
-    /// Decides whether the replication throttle applies to a fetch: the follower has to be throttled, and `position` below the high watermark that it was last sent. Returns that high watermark, or `None` if the follower may fetch at full speed.
+    /// Decides whether the replication throttle applies to a fetch: the follower has to be
+    /// throttled, and `position` below the high watermark that it was last sent. Returns that high
+    /// watermark, or `None` if the follower may fetch at full speed.
     fn high_watermark_if_throttled(
         &self,
         session: &Arc<FetchSession>,
@@ -262,14 +274,17 @@ impl Partition {
         (position.offset < high_watermark).then_some(high_watermark)
     }
 
-    /// Forgets the follower of `session`, unless it has reported a position with a serial number above `serial`.
+    /// Forgets the follower of `session`, unless it has reported a position with a serial number
+    /// above `serial`.
     pub(crate) fn detach_follower(&self, session: &Arc<FetchSession>, serial: u64) {
         self.state.lock().followers.retain(|follower| {
             !Arc::ptr_eq(&follower.session, session) || follower.position.serial > serial
         });
     }
 
-    /// After a change of the metadata, serves again the followers that knew the change before this node: a new leader epoch, or that they have a replica. A new epoch also detaches the followers of older ones.
+    /// After a change of the metadata, serves again the followers that knew the change before this
+    /// node: a new leader epoch, or that they have a replica. A new epoch also detaches the
+    /// followers of older ones.
     pub(super) fn requeue_followers(self: &Arc<Partition>, epoch_change: EpochChange) {
         let has_new_epoch = epoch_change == EpochChange::New;
         let mut state = self.state.lock();
@@ -290,7 +305,8 @@ impl Partition {
         }
     }
 
-    /// After an append, queues the partition for the followers that had caught up, and has the replicator check it for lagging followers.
+    /// After an append, queues the partition for the followers that had caught up, and has the
+    /// replicator check it for lagging followers.
     pub(super) fn notify_followers(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         for follower in state
@@ -307,7 +323,9 @@ impl Partition {
         }
     }
 
-    /// Serves the current fetch position of the follower of `session`: returns batches, an error, or why it gets nothing now. After an error, the follower has to report a new position. `wait` says whether the read may block on the disk.
+    /// Serves the current fetch position of the follower of `session`: returns batches, an error,
+    /// or why it gets nothing now. After an error, the follower has to report a new position.
+    /// `wait` says whether the read may block on the disk.
     pub(crate) fn read_for_follower(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -327,7 +345,8 @@ impl Partition {
             })
     }
 
-    /// Compares the follower's position with the log, records what it has stored, and reads its next batches.
+    /// Compares the follower's position with the log, records what it has stored, and reads its
+    /// next batches.
     fn try_read_for_follower(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -381,7 +400,8 @@ impl Partition {
             .map_or_else(|| self.local_start(), |log| log.log_start());
         let respond_without_batches = |high_watermark, diverging| {
             let mut slice = LogSlice::empty(position.offset);
-            // A follower at or before the log start begins anew there, and needs the state of earlier producers.
+            // A follower at or before the log start begins anew there, and needs the state of
+            // earlier producers.
             if position.offset <= log_start
                 && let Some(log) = &log
             {
@@ -407,7 +427,8 @@ impl Partition {
             }))
         };
 
-        // The follower has records below this leader's log start, and that start was not set explicitly.
+        // The follower has records below this leader's log start, and that start was not set
+        // explicitly.
         let keeps_older_records = || self.log_start_to_send(&position, log_start) < log_start;
         let high_watermark_to_send = || {
             if keeps_older_records() {
@@ -427,7 +448,9 @@ impl Partition {
                     && keeps_older_records()
                     && self.is_in_isr(session.node()) => {}
             LogComparison::Diverges(epoch, end) => {
-                // The leader may not know the follower's last epoch because compaction has removed all its batches. That cannot affect a follower in the ISR: compaction has passed no record that it lacks.
+                // The leader may not know the follower's last epoch because compaction has removed
+                // all its batches. That cannot affect a follower in the ISR: compaction has passed
+                // no record that it lacks.
                 if let Some(log) = log.as_ref().filter(|_| !self.is_in_isr(session.node()))
                     && let Some(next_epoch_start) =
                         end_of_unknown_epoch(&**log, position.last_epoch)
@@ -479,7 +502,8 @@ impl Partition {
         }
     }
 
-    /// Whether the log is closed, and the follower has all of it and need not keep older records. The log can then stay closed.
+    /// Whether the log is closed, and the follower has all of it and need not keep older records.
+    /// The log can then stay closed.
     fn is_caught_up_with_closed_log(&self, position: &ReplicaPosition) -> bool {
         self.closed_log_bounds().is_some_and(|bounds| {
             is_at_log_end(position, &bounds)
@@ -487,7 +511,8 @@ impl Partition {
         })
     }
 
-    /// Reads the next batches for a follower whose log matches this one and ends earlier, and charges the replication throttle if it applies.
+    /// Reads the next batches for a follower whose log matches this one and ends earlier, and
+    /// charges the replication throttle if it applies.
     fn read_batches(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -521,7 +546,8 @@ impl Partition {
         match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait) {
             Ok(Some(slice)) if slice.is_empty() => Ok(ReadOutcome::ResponseFull),
             Ok(Some(mut slice)) => {
-                // An empty follower may have missed the state of earlier producers, or lost it in a crash.
+                // An empty follower may have missed the state of earlier producers, or lost it in a
+                // crash.
                 if position.offset == position.log_start
                     && !self.is_in_isr(session.node())
                     && let Some(producers) = log.encode_producers_below(position.offset)
@@ -555,12 +581,14 @@ impl Partition {
             }
             // The read would have to wait for the disk.
             Ok(None) => Ok(ReadOutcome::WouldBlock),
-            // The log was closed or its start has moved since the comparison, so that has to be repeated.
+            // The log was closed or its start has moved since the comparison, so that has to be
+            // repeated.
             Err(ReadError::Storage(LogError::Closed) | ReadError::OutOfRange { .. }) => {
                 session.mark_ready(self);
                 Ok(ReadOutcome::Nothing)
             }
-            // Another replica can repair the damage. This error makes the follower fetch again in a moment.
+            // Another replica can repair the damage. This error makes the follower fetch again in a
+            // moment.
             Err(error) if error.is_damage() && self.report_damage() => {
                 Err(FollowerFetchError::NotLeader)
             }
@@ -574,7 +602,10 @@ impl Partition {
         }
     }
 
-    /// Tells the state machine the follower's fetch position, and returns the leader's offsets at that moment. `log` is the log that the position was compared with, or `None` if that is closed. Returns `None` if the log was opened or closed since, or if the follower has reported another position.
+    /// Tells the state machine the follower's fetch position, and returns the leader's offsets at
+    /// that moment. `log` is the log that the position was compared with, or `None` if that is
+    /// closed. Returns `None` if the log was opened or closed since, or if the follower has
+    /// reported another position.
     fn record_fetch_position(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -584,7 +615,8 @@ impl Partition {
         let mut guard = self.state.lock();
         let state = &mut *guard;
 
-        // An append that this misses finds the follower marked as caught up, and notifies it: it takes the lock after the record is in the log.
+        // An append that this misses finds the follower marked as caught up, and notifies it: it
+        // takes the lock after the record is in the log.
         let current_log = self.log.load();
         let is_current = match (&*current_log, log) {
             (Some(current_log), Some(log)) => Arc::ptr_eq(current_log, log),
@@ -649,7 +681,9 @@ impl Partition {
         })
     }
 
-    /// Tells the state machine what the follower at `index` of `state.followers` has stored. If a later log start keeps a follower out of the ISR, wakes the task that examines those. Returns the high watermark if it moved.
+    /// Tells the state machine what the follower at `index` of `state.followers` has stored. If a
+    /// later log start keeps a follower out of the ISR, wakes the task that examines those. Returns
+    /// the high watermark if it moved.
     pub(super) fn record_follower_progress(
         &self,
         state: &mut PartitionState,
@@ -681,7 +715,9 @@ impl Partition {
         self.state.lock().is_in_isr(node)
     }
 
-    /// The log start to send to a follower, which then deletes its records below it. That is `leader_start`, unless it is later than the follower's and was not set explicitly: older releases let each replica apply retention by itself.
+    /// The log start to send to a follower, which then deletes its records below it. That is
+    /// `leader_start`, unless it is later than the follower's and was not set explicitly: older
+    /// releases let each replica apply retention by itself.
     fn log_start_to_send(&self, position: &ReplicaPosition, leader_start: Offset) -> Offset {
         let is_explicit = || match self.log_if_open() {
             Some(log) => log.is_start_explicit(),
@@ -694,7 +730,8 @@ impl Partition {
         }
     }
 
-    /// A response without batches that carries the high watermark and the log start to a follower that has caught up. `None` if it already has them, or gets them with its next batches.
+    /// A response without batches that carries the high watermark and the log start to a follower
+    /// that has caught up. `None` if it already has them, or gets them with its next batches.
     pub(crate) fn take_offset_update(
         &self,
         session: &Arc<FetchSession>,

@@ -1,6 +1,8 @@
-//! What a mirror needs of a partition: its leader stores the batches of another cluster, and takes no others.
+//! What a mirror needs of a partition: its leader stores the batches of another cluster, and takes
+//! no others.
 //!
-//! These batches keep their leader epochs. All replicas have prefixes of the same log, so those epochs show where two differ.
+//! These batches keep their leader epochs. All replicas have prefixes of the same log, so those
+//! epochs show where two differ.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +23,8 @@ impl Partition {
             .is_some_and(|info| info.allowed_writer == Writer::Mirror)
     }
 
-    /// Appends whole batches from the mirror's source cluster unchanged, with their offsets and epochs, if the leader epoch is still `epoch`. That has to be above the batches' epochs.
+    /// Appends whole batches from the mirror's source cluster unchanged, with their offsets and
+    /// epochs, if the leader epoch is still `epoch`. That has to be above the batches' epochs.
     pub fn append_mirrored(
         self: &Arc<Partition>,
         batches: &[u8],
@@ -35,7 +38,8 @@ impl Partition {
         })
     }
 
-    /// Writes abort markers for the transactions that the mirror's source cluster has left open, if the leader epoch is still `epoch`. Returns the log end offset.
+    /// Writes abort markers for the transactions that the mirror's source cluster has left open, if
+    /// the leader epoch is still `epoch`. Returns the log end offset.
     pub fn abort_mirrored_transactions(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
@@ -69,7 +73,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Runs `write` on the log on behalf of the mirror, which copies another cluster's partition, if the leader epoch is still `epoch`. Once that epoch is over, every error becomes `NotLeader`.
+    /// Runs `write` on the log on behalf of the mirror, which copies another cluster's partition,
+    /// if the leader epoch is still `epoch`. Once that epoch is over, every error becomes
+    /// `NotLeader`.
     fn append_as_mirror(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
@@ -94,19 +100,22 @@ impl Partition {
         })
     }
 
-    /// The log start offset of the mirror's source. No delayed record waits below it, because the source has deleted those.
+    /// The log start offset of the mirror's source. No delayed record waits below it, because the
+    /// source has deleted those.
     #[must_use]
     pub fn mirror_source_start(&self) -> Offset {
         Offset(self.mirror_source_start.load(Ordering::Acquire))
     }
 
-    /// Sets [`Partition::mirror_source_start`]. To be called once the replicas have all records that the source had when its log began
-    /// at `start`.
+    /// Sets [`Partition::mirror_source_start`]. To be called once the replicas have all records
+    /// that the source had when its log began at `start`.
     pub fn set_mirror_source_start(&self, start: Offset) {
         self.mirror_source_start.store(start.0, Ordering::Release);
     }
 
-    /// Whether `image` makes this replica the new leader of a mirror (a copy of another cluster's partition) whose log may need a change first: it ends before the offset at which mirroring starts, or has to be truncated to follow a promoted copy.
+    /// Whether `image` makes this replica the new leader of a mirror (a copy of another cluster's
+    /// partition) whose log may need a change first: it ends before the offset at which mirroring
+    /// starts, or has to be truncated to follow a promoted copy.
     pub(super) fn needs_mirror_alignment(&self, image: &PartitionImage) -> bool {
         let becomes_leader =
             image.leader == Some(self.storage.node) && image.leader_epoch > self.leader_epoch();
@@ -124,7 +133,10 @@ impl Partition {
                     .is_none_or(|ends| ends.log_end.0 < mirror.start))
     }
 
-    /// Aligns the log of a new leader with its mirror's source cluster: truncates it where the metadata says, or restarts it at the offset at which mirroring starts. If that fails, returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds `truncation_lock` until the role has changed.
+    /// Aligns the log of a new leader with its mirror's source cluster: truncates it where the
+    /// metadata says, or restarts it at the offset at which mirroring starts. If that fails,
+    /// returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds
+    /// `truncation_lock` until the role has changed.
     pub(super) fn align_with_mirror(&self, image: &PartitionImage) -> Option<PartitionImage> {
         let mirror = image.mirror.as_ref()?;
         if !self.needs_mirror_alignment(image) {
@@ -166,7 +178,9 @@ impl Partition {
         ))
     }
 
-    /// Truncates the log to `offset`, after it has quarantined the removed records in a separate directory. If the log begins later or may be compacted there, it quarantines all records and restarts empty.
+    /// Truncates the log to `offset`, after it has quarantined the removed records in a separate
+    /// directory. If the log begins later or may be compacted there, it quarantines all records and
+    /// restarts empty.
     fn quarantine_and_truncate(&self, log: &Log, offset: Offset) -> Result<(), LogError> {
         if log.log_end() <= offset {
             return Ok(());

@@ -31,7 +31,8 @@ pub(super) struct LogBounds {
 }
 
 impl Partition {
-    /// The log. Opens it if it is closed. After a permanent failure to open it, returns that error again.
+    /// The log. Opens it if it is closed. After a permanent failure to open it, returns that error
+    /// again.
     pub fn log(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         if let Some(log) = self.touch_log_if_open() {
             return Ok(log);
@@ -106,7 +107,8 @@ impl Partition {
         Some(log)
     }
 
-    /// The last stable offset of the closed log. A log's files do not say when its transactions ended.
+    /// The last stable offset of the closed log. A log's files do not say when its transactions
+    /// ended.
     fn last_stable_of_closed_log(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
@@ -116,7 +118,8 @@ impl Partition {
         }
     }
 
-    /// Opens and recovers the log, and makes it this partition's current one. The caller holds `open_state`.
+    /// Opens and recovers the log, and makes it this partition's current one. The caller holds
+    /// `open_state`.
     fn open_and_recover(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         let PartitionId {
             topic_id,
@@ -130,7 +133,8 @@ impl Partition {
                 .dir
                 .open_log(topic, *index, topic_id.0, config)?;
             match self.prepare_opened_log(&log) {
-                // If the log directory failed, it takes no records. Durable records can still be read.
+                // If the log directory failed, it takes no records. Durable records can still be
+                // read.
                 Ok(()) | Err(LogError::Fenced { .. }) => break log,
                 // Closed again to free file handles for other logs: try once more.
                 Err(LogError::Closed) => {}
@@ -163,7 +167,8 @@ impl Partition {
         Ok(log)
     }
 
-    /// Prepares a log that was just opened. On a leader, makes it continue after the records in tiered storage, and begins the leader epoch. Then syncs what recovery found.
+    /// Prepares a log that was just opened. On a leader, makes it continue after the records in
+    /// tiered storage, and begins the leader epoch. Then syncs what recovery found.
     fn prepare_opened_log(&self, log: &Log) -> Result<(), LogError> {
         self.run_pending_remote_check(log)?;
         let leader_info = *self.leader_info.read();
@@ -182,14 +187,17 @@ impl Partition {
         self.log.load_full().filter(|log| !log.is_closed())
     }
 
-    /// The log start offset and the high watermark of a closed log, without opening it. `None` if the log is open, was not recovered yet, or has records after its high watermark. So the second offset is also the log end.
+    /// The log start offset and the high watermark of a closed log, without opening it. `None` if
+    /// the log is open, was not recovered yet, or has records after its high watermark. So the
+    /// second offset is also the log end.
     #[must_use]
     pub fn closed_log_offsets(&self) -> Option<(Offset, Offset)> {
         if self.log.load().is_some() {
             return None;
         }
         if !self.are_offsets_known.load(Ordering::Acquire) {
-            // The offsets from before a restart may be out of date, unless the partition was never written to.
+            // The offsets from before a restart may be out of date, unless the partition was never
+            // written to.
             if !self.was_never_written() {
                 return None;
             }
@@ -207,7 +215,8 @@ impl Partition {
         (!is_behind).then(|| (self.log_start(), high_watermark))
     }
 
-    /// Whether the log may contain transaction markers. It opens no log, so it assumes markers in one that was never open.
+    /// Whether the log may contain transaction markers. It opens no log, so it assumes markers in
+    /// one that was never open.
     #[must_use]
     pub fn may_have_transaction_markers(&self) -> bool {
         match &*self.log.load() {
@@ -216,7 +225,9 @@ impl Partition {
         }
     }
 
-    /// The offsets and the last epoch of a closed log, without opening it. A partition that was never written to counts as an empty log. `None` if the log is open, or has to be opened first.
+    /// The offsets and the last epoch of a closed log, without opening it. A partition that was
+    /// never written to counts as an empty log. `None` if the log is open, or has to be opened
+    /// first.
     pub(super) fn closed_log_bounds(&self) -> Option<LogBounds> {
         if self.log.load().is_some() {
             return None;
@@ -236,8 +247,8 @@ impl Partition {
                 if !self.was_never_written() {
                     return None;
                 }
-                // Spares the next caller a look at the disk. If the log was opened and closed meanwhile,
-                // its epoch stays.
+                // Spares the next caller a look at the disk. If the log was opened and closed
+                // meanwhile, its epoch stays.
                 let _ = self.closed_last_epoch.compare_exchange(
                     UNKNOWN_EPOCH,
                     NO_LOG,
@@ -253,7 +264,8 @@ impl Partition {
         };
 
         let last_epoch = match last_epoch {
-            // The last process may have reopened the log, and crashed before it recorded that in the log directory's list of closed logs.
+            // The last process may have reopened the log, and crashed before it recorded that in
+            // the log directory's list of closed logs.
             UNKNOWN_EPOCH => return None,
             _ if closed_log.log_start == closed_log.log_end => LeaderEpoch::NONE,
             epoch => LeaderEpoch(epoch),

@@ -1,6 +1,8 @@
-//! What a leader remembers about ranges of its log that it has read, so that it need not read them again.
+//! What a leader remembers about ranges of its log that it has read, so that it need not read them
+//! again.
 //!
-//! Only a new leader epoch can change the acknowledged records at an offset. So all of it is forgotten then.
+//! Only a new leader epoch can change the acknowledged records at an offset. So all of it is
+//! forgotten then.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,7 +32,8 @@ pub struct RangeCache {
     epoch: LeaderEpoch,
     /// By their start. They can overlap.
     counted: BTreeMap<Offset, CountedRange>,
-    /// The runs of offsets in which consumers have found only hidden records, oldest first. No two touch.
+    /// The runs of offsets in which consumers have found only hidden records, oldest first. No two
+    /// touch.
     hidden_runs: Vec<Range<Offset>>,
 }
 
@@ -67,7 +70,9 @@ impl RangeCache {
             .map(|run| run.end)
     }
 
-    /// Remembers that the offsets in `run` have only records that consumers must not see, such as delayed ones. Merges it with the runs that it touches, and forgets the oldest run if there are too many.
+    /// Remembers that the offsets in `run` have only records that consumers must not see, such as
+    /// delayed ones. Merges it with the runs that it touches, and forgets the oldest run if there
+    /// are too many.
     pub fn insert_hidden_run(&mut self, mut run: Range<Offset>) {
         for other in std::mem::take(&mut self.hidden_runs) {
             if other.start <= run.end && run.start <= other.end {
@@ -83,7 +88,9 @@ impl RangeCache {
         self.hidden_runs.push(run);
     }
 
-    /// Halves the number of cached ranges by joining them in pairs, and adds up their message counts. Of two that are not adjacent, the earlier one goes, because its consumers have probably moved on.
+    /// Halves the number of cached ranges by joining them in pairs, and adds up their message
+    /// counts. Of two that are not adjacent, the earlier one goes, because its consumers have
+    /// probably moved on.
     fn merge_pairs(&mut self) {
         let mut ranges = std::mem::take(&mut self.counted).into_iter();
         while let Some((start, range)) = ranges.next() {
@@ -104,7 +111,9 @@ impl RangeCache {
 }
 
 impl Partition {
-    /// Runs `work` on the cache of what this leader has learned about offset ranges, such as their message counts. `epoch` is the leader epoch that the caller looked up before it read the log. `None` unless this node leads in that epoch.
+    /// Runs `work` on the cache of what this leader has learned about offset ranges, such as their
+    /// message counts. `epoch` is the leader epoch that the caller looked up before it read the
+    /// log. `None` unless this node leads in that epoch.
     pub fn with_range_cache<T>(
         &self,
         epoch: LeaderEpoch,

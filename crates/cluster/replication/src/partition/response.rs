@@ -1,4 +1,5 @@
-//! What a leader sends to a follower for one partition. [`super::leading`] reads it, and [`super::session`] collects it.
+//! What a leader sends to a follower for one partition. [`super::leading`] reads it, and
+//! [`super::session`] collects it.
 
 use client::ReplicaPosition;
 use log::LogSlice;
@@ -24,14 +25,15 @@ pub struct FollowerBatches {
     /// The first offset of the leader's log. If it is after the follower's position, the follower
     /// continues there.
     pub log_start: Offset,
-    /// Set if the follower's log ends with records that the leader does not have: the leader's newest
-    /// epoch that is not above the follower's last one, and its end.
+    /// Set if the follower's log ends with records that the leader does not have: the leader's
+    /// newest epoch that is not above the follower's last one, and its end.
     pub diverging: Option<(LeaderEpoch, Offset)>,
     /// The leader sends the next batches without waiting for another position.
     pub streams_more: bool,
 }
 
-/// Why a follower gets no batches of a partition. Variants are encoded by their position, so new ones go to the end.
+/// Why a follower gets no batches of a partition. Variants are encoded by their position, so new
+/// ones go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowerFetchError {
     /// There is no such partition here, or not yet.

@@ -1,5 +1,6 @@
-//! What keeps a replica from losing or falsifying records that others need: the tombstones and markers that compaction keeps, the
-//! high watermark for the next process, and a quarantined copy of discarded records.
+//! What keeps a replica from losing or falsifying records that others need: the tombstones and
+//! markers that compaction keeps, the high watermark for the next process, and a quarantined copy
+//! of discarded records.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,12 +25,16 @@ pub struct LogSummary {
     pub log_end: Offset,
     /// It knows that the records below this offset were committed.
     pub high_watermark: Offset,
-    /// Its newest epochs with their end offsets, the newest first. They show where two logs diverge.
+    /// Its newest epochs with their end offsets, the newest first. They show where two logs
+    /// diverge.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Partition {
-    /// Applies the metadata that protects committed records: from which offset on compaction has to keep tombstones and transaction markers, and the last leader epoch that began by comparing the replicas' logs. A replica from a stale data directory is trusted again once it is in the ISR.
+    /// Applies the metadata that protects committed records: from which offset on compaction has to
+    /// keep tombstones and transaction markers, and the last leader epoch that began by comparing
+    /// the replicas' logs. A replica from a stale data directory is trusted again once it is in the
+    /// ISR.
     pub(super) fn apply_safety_metadata(&self, image: &PartitionImage) {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
         let all_in_sync = image.is_fully_in_sync();
@@ -56,14 +61,17 @@ impl Partition {
         }
     }
 
-    /// Tells the log from which offset on compaction has to keep tombstones and transaction markers.
+    /// Tells the log from which offset on compaction has to keep tombstones and transaction
+    /// markers.
     pub(super) fn update_tombstone_retention(&self, log: &Log) {
         // Under the lock, so that an older value cannot follow a newer one.
         let _state = self.state.lock();
         log.retain_tombstones_from(Offset(self.tombstones_kept_from.load(Ordering::SeqCst)));
     }
 
-    /// Whether this replica quarantines and truncates committed records that its leader lacks, instead of deposing that leader. It does if unclean elections are allowed, if its data directory may be an old copy, or if the topic has `durability=relaxed`.
+    /// Whether this replica quarantines and truncates committed records that its leader lacks,
+    /// instead of deposing that leader. It does if unclean elections are allowed, if its data
+    /// directory may be an old copy, or if the topic has `durability=relaxed`.
     pub(super) fn committed_records_policy(&self) -> CommittedRecords {
         let may_discard = self.allows_unclean_election.load(Ordering::Acquire)
             || self.may_be_stale.load(Ordering::Acquire)
@@ -81,8 +89,8 @@ impl Partition {
             .map_or(self.config.load().cleanup.compact, |end| end > offset)
     }
 
-    /// If this replica leads and others exist, asks the controller for another leader. Called when the log cannot be opened for
-    /// good.
+    /// If this replica leads and others exist, asks the controller for another leader. Called when
+    /// the log cannot be opened for good.
     pub(super) fn request_other_leader(&self) {
         let leader_info = *self.leader_info.read();
         if let Some(leader_info) = leader_info
@@ -98,7 +106,8 @@ impl Partition {
         }
     }
 
-    /// Quarantines the records from `from` on: copies them to a directory of their own, and logs a warning.
+    /// Quarantines the records from `from` on: copies them to a directory of their own, and logs a
+    /// warning.
     pub(super) fn quarantine_from(&self, log: &Log, from: Offset) -> Result<(), LogError> {
         if log.log_start().max(from) < log.log_end() {
             let dir = log.save_stray_copy(from)?;
@@ -111,7 +120,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Lowers the checkpointed high watermark after a truncation, before other records take the offsets of the committed ones.
+    /// Lowers the checkpointed high watermark after a truncation, before other records take the
+    /// offsets of the committed ones.
     pub(super) fn lower_high_watermark_checkpoint(
         &self,
         high_watermark: Offset,
@@ -125,13 +135,16 @@ impl Partition {
         })
     }
 
-    /// The high watermark to checkpoint for the next process. Unlike [`Partition::high_watermark`], it needs no open log.
+    /// The high watermark to checkpoint for the next process. Unlike [`Partition::high_watermark`],
+    /// it needs no open log.
     #[must_use]
     pub fn high_watermark_to_checkpoint(&self) -> Offset {
         self.state.lock().replica.high_watermark_to_checkpoint()
     }
 
-    /// Summarizes this replica's log for an election that compares logs: its end, its high watermark, and where its last leader epochs end. Opens the log unless it is known to be empty.
+    /// Summarizes this replica's log for an election that compares logs: its end, its high
+    /// watermark, and where its last leader epochs end. Opens the log unless it is known to be
+    /// empty.
     pub fn log_summary(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
         let (bounds, epochs) = match self.closed_log_bounds() {
             Some(bounds) if bounds.last_epoch == LeaderEpoch::NONE => (bounds, Vec::new()),

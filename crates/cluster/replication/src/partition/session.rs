@@ -1,8 +1,11 @@
 //! The fetch session in which one follower reads from all leaders on this node.
 //!
-//! The follower reports a partition once, and later only if its position changed. The partitions know where each follower is ([`super::leading`]). The session has the queue of those with something to send: a response costs what has changed, and not what exists.
+//! The follower reports a partition once, and later only if its position changed. The partitions
+//! know where each follower is ([`super::leading`]). The session has the queue of those with
+//! something to send: a response costs what has changed, and not what exists.
 //!
-//! Records and errors trigger a response. A new high watermark or log start does not: it travels with the next response.
+//! Records and errors trigger a response. A new high watermark or log start does not: it travels
+//! with the next response.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -21,7 +24,8 @@ use super::Partition;
 use super::context::ReplicationContext;
 use super::response::{FollowerFetchError, FollowerResponse, ReadLimit, ReadOutcome};
 
-/// The first wait before a partition is looked up again that this node does not have yet. It doubles.
+/// The first wait before a partition is looked up again that this node does not have yet. It
+/// doubles.
 const LOOKUP_BACKOFF_MIN: Duration = Duration::from_millis(5);
 
 /// Looks up a partition of this node.
@@ -48,8 +52,8 @@ struct SessionQueues {
     has_urgent_offset_update: bool,
     /// Partitions whose high watermark or log start changed.
     offset_updates: Vec<Weak<Partition>>,
-    /// Positions in partitions that this node does not have yet. The follower may be the first to know a
-    /// new topic.
+    /// Positions in partitions that this node does not have yet. The follower may be the first to
+    /// know a new topic.
     unknown_positions: Vec<ReplicaPosition>,
     /// Positions in partitions that this node no longer has.
     rejected_positions: Vec<ReplicaPosition>,
@@ -77,7 +81,8 @@ impl FetchSession {
         self.broker_epoch
     }
 
-    /// Queues a partition that has records or an error for the follower, and wakes the task that builds the next response.
+    /// Queues a partition that has records or an error for the follower, and wakes the task that
+    /// builds the next response.
     pub fn mark_ready(&self, partition: &Arc<Partition>) {
         let mut queues = self.queues.lock();
         if !queues.is_closed {
@@ -87,7 +92,8 @@ impl FetchSession {
         }
     }
 
-    /// Queues this partition's high watermark and log start for the next response. Returns false if the session is closed.
+    /// Queues this partition's high watermark and log start for the next response. Returns false if
+    /// the session is closed.
     pub fn add_offset_update(&self, partition: &Weak<Partition>) -> bool {
         let mut queues = self.queues.lock();
         if !queues.is_closed {
@@ -96,7 +102,8 @@ impl FetchSession {
         !queues.is_closed
     }
 
-    /// Queues an error for a position in a replica that is gone. The follower gets it with the next response.
+    /// Queues an error for a position in a replica that is gone. The follower gets it with the next
+    /// response.
     pub fn reject_position(&self, position: ReplicaPosition) {
         self.queues.lock().rejected_positions.push(position);
         self.wakeup.notify_one();
@@ -110,7 +117,8 @@ impl FetchSession {
         }
     }
 
-    /// Moves the first throttled partition to the front of the ready queue, if the replication throttle allows more bytes.
+    /// Moves the first throttled partition to the front of the ready queue, if the replication
+    /// throttle allows more bytes.
     fn release_throttled(&self, context: &ReplicationContext) {
         let mut queues = self.queues.lock();
         if !queues.throttled.is_empty()
@@ -124,7 +132,8 @@ impl FetchSession {
         }
     }
 
-    /// Applies a report of the follower: detaches it from the `forgotten` partitions (topic id and index), and records its new fetch positions.
+    /// Applies a report of the follower: detaches it from the `forgotten` partitions (topic id and
+    /// index), and records its new fetch positions.
     pub fn apply_report(
         self: &Arc<Self>,
         forgotten: &[(Uuid, i32)],
@@ -148,7 +157,9 @@ impl FetchSession {
         }
     }
 
-    /// Hands the follower's fetch positions to their partitions, together with earlier ones whose partition was unknown. Keeps those whose partition this node does not have yet, and returns whether there are any.
+    /// Hands the follower's fetch positions to their partitions, together with earlier ones whose
+    /// partition was unknown. Keeps those whose partition this node does not have yet, and returns
+    /// whether there are any.
     fn attach_positions(
         self: &Arc<Self>,
         positions: Vec<ReplicaPosition>,
@@ -177,7 +188,8 @@ impl FetchSession {
         !self.queues.lock().unknown_positions.is_empty()
     }
 
-    /// Gives up waiting for the partitions that this node does not have yet. The follower gets an error for each.
+    /// Gives up waiting for the partitions that this node does not have yet. The follower gets an
+    /// error for each.
     fn reject_unknown_partitions(&self) {
         let queues = &mut *self.queues.lock();
         queues
@@ -211,7 +223,10 @@ impl FetchSession {
         self.wakeup.notify_one();
     }
 
-    /// Builds the next response to the follower, of about `bytes_max` bytes at most. Waits until there is something to send, or until the future `deadline` completes. Until then, it keeps looking up the partitions that this node does not have yet. Returns `None` if the session is closed.
+    /// Builds the next response to the follower, of about `bytes_max` bytes at most. Waits until
+    /// there is something to send, or until the future `deadline` completes. Until then, it keeps
+    /// looking up the partitions that this node does not have yet. Returns `None` if the session is
+    /// closed.
     pub async fn next_response(
         self: &Arc<Self>,
         context: &ReplicationContext,
@@ -259,7 +274,8 @@ impl FetchSession {
         }
     }
 
-    /// Reads the ready partitions for the follower, up to `bytes_max`. Those that would block on the disk are read on a blocking thread.
+    /// Reads the ready partitions for the follower, up to `bytes_max`. Those that would block on
+    /// the disk are read on a blocking thread.
     async fn read_ready_partitions(self: &Arc<Self>, bytes_max: usize) -> Vec<FollowerResponse> {
         let mut builder = ResponseBuilder {
             responses: Vec::new(),
@@ -286,7 +302,8 @@ impl FetchSession {
 
         let session = self.clone();
         let read = env::blocking(move || {
-            // Partitions that need the disk get a byte limit of their own, or they would starve beside a busy partition.
+            // Partitions that need the disk get a byte limit of their own, or they would starve
+            // beside a busy partition.
             let mut responses = std::mem::take(&mut builder.responses);
             builder.bytes_left = bytes_max;
             for partition in needs_disk {
@@ -333,7 +350,8 @@ enum AddOutcome {
 }
 
 impl ResponseBuilder {
-    /// Reads one partition for the follower of `session`, and adds the result if it fits. A throttled partition goes to the session's throttled queue instead.
+    /// Reads one partition for the follower of `session`, and adds the result if it fits. A
+    /// throttled partition goes to the session's throttled queue instead.
     fn add_partition(
         &mut self,
         session: &Arc<FetchSession>,

@@ -1,4 +1,5 @@
-//! The state of a replica that others read: the number of replicas, the end of the stored records, and the acknowledgements for acks=1. A backup can pause the acknowledgements.
+//! The state of a replica that others read: the number of replicas, the end of the stored records,
+//! and the acknowledgements for acks=1. A backup can pause the acknowledgements.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +45,8 @@ impl Partition {
         }
     }
 
-    /// This replica has stored all records below this offset: on stable storage, unless the topic has `durability=relaxed`.
+    /// This replica has stored all records below this offset: on stable storage, unless the topic
+    /// has `durability=relaxed`.
     #[must_use]
     pub fn stored_end(&self) -> Offset {
         self.log_ends().map_or(Offset::ZERO, |ends| ends.stored_end)
@@ -60,7 +62,9 @@ impl Partition {
         }
     }
 
-    /// For acks=1: whether the leader has stored the records that were appended in `epoch` and end at `end_offset`, or why they will never be acknowledged. `None` if that is not decided yet. While a backup has paused acknowledgements, only committed records count.
+    /// For acks=1: whether the leader has stored the records that were appended in `epoch` and end
+    /// at `end_offset`, or why they will never be acknowledged. `None` if that is not decided yet.
+    /// While a backup has paused acknowledgements, only committed records count.
     #[must_use]
     pub fn leader_ack_outcome(
         &self,

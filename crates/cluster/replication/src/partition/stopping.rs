@@ -35,7 +35,8 @@ impl Partition {
             .is_some_and(|throttled| throttled.is_follower_throttled)
     }
 
-    /// Whether this follower fetches at a limited rate, given that it began empty and has not caught up yet.
+    /// Whether this follower fetches at a limited rate, given that it began empty and has not
+    /// caught up yet.
     pub(crate) fn is_new_follower_throttled(&self) -> bool {
         self.throttled_replicas
             .load()
@@ -43,13 +44,16 @@ impl Partition {
             .is_some_and(|throttled| throttled.is_follower_throttled || throttled.is_out_of_sync)
     }
 
-    /// Whether the partition is being reassigned. Records that only the leader has may be dropped with its replica.
+    /// Whether the partition is being reassigned. Records that only the leader has may be dropped
+    /// with its replica.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {
         self.is_reassigning.load(Ordering::Relaxed)
     }
 
-    /// Stops a replica whose partition lives on elsewhere. It first applies a made-up leader epoch without a leader, so that waiting producers get the same error as after a change of the leader. Once this returns, nothing is appended or truncated.
+    /// Stops a replica whose partition lives on elsewhere. It first applies a made-up leader epoch
+    /// without a leader, so that waiting producers get the same error as after a change of the
+    /// leader. Once this returns, nothing is appended or truncated.
     pub fn resign_and_stop(self: &Arc<Partition>) {
         // Only beginning an epoch as the leader can fail.
         let _ = self.apply_metadata(&PartitionImage {
@@ -65,7 +69,8 @@ impl Partition {
         self.stop_replica();
     }
 
-    /// Stops this replica for good, as when its topic is deleted. The log is never opened again, followers get an error, fetching ends, and all waiting tasks are woken.
+    /// Stops this replica for good, as when its topic is deleted. The log is never opened again,
+    /// followers get an error, fetching ends, and all waiting tasks are woken.
     pub fn stop_replica(self: &Arc<Partition>) {
         let previous_state = std::mem::replace(&mut *self.open_state.lock(), OpenState::Deleted);
         if !matches!(previous_state, OpenState::Deleted) {
@@ -84,7 +89,8 @@ impl Partition {
         self.leader_ack_waiters.wake_all();
     }
 
-    /// Whether this replica was stopped for good. Records that were not acknowledged by then never are.
+    /// Whether this replica was stopped for good. Records that were not acknowledged by then never
+    /// are.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)

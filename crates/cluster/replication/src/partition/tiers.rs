@@ -1,6 +1,8 @@
-//! What a replica knows of the remote log, which is the part in tiered storage: the offsets from the metadata, and nothing else.
+//! What a replica knows of the remote log, which is the part in tiered storage: the offsets from
+//! the metadata, and nothing else.
 //!
-//! Replication deals only with the local log. Invariant on a leader: the log ends at or after the end of the remote log.
+//! Replication deals only with the local log. Invariant on a leader: the log ends at or after the
+//! end of the remote log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +22,8 @@ pub(super) const NO_REMOTE_LOG: i64 = -1;
 /// How a new leader has to compare its log with the remote log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteLogCheck {
-    /// The leader epoch for the transaction markers that it writes. `None` for a mirror, which gets them from its source.
+    /// The leader epoch for the transaction markers that it writes. `None` for a mirror, which gets
+    /// them from its source.
     marker_epoch: Option<LeaderEpoch>,
     /// The log may have other records than the remote log at the same offsets.
     may_diverge: bool,
@@ -39,7 +42,9 @@ impl Partition {
         self.log_start_given_local(self.local_start())
     }
 
-    /// The first offset over both tiers, for a given local log start. The caller has to read the local start first: it moves only after an upload is known here, so the two values then fit together.
+    /// The first offset over both tiers, for a given local log start. The caller has to read the
+    /// local start first: it moves only after an upload is known here, so the two values then fit
+    /// together.
     #[must_use]
     #[inline]
     pub fn log_start_given_local(&self, local_start: Offset) -> Offset {
@@ -62,7 +67,9 @@ impl Partition {
         ))
     }
 
-    /// Stores the partition's range in tiered storage from `image`, before the role changes. If this replica becomes the leader and has to compare its log with that range, opens the log and returns it.
+    /// Stores the partition's range in tiered storage from `image`, before the role changes. If
+    /// this replica becomes the leader and has to compare its log with that range, opens the log
+    /// and returns it.
     pub(super) fn update_remote_log(
         self: &Arc<Partition>,
         image: &PartitionImage,
@@ -81,7 +88,8 @@ impl Partition {
         if needs_check { self.log().ok() } else { None }
     }
 
-    /// Decides whether this replica becomes the leader with a log that may not continue the remote log (tiered storage). If so, marks a comparison of the two as pending, and returns true.
+    /// Decides whether this replica becomes the leader with a log that may not continue the remote
+    /// log (tiered storage). If so, marks a comparison of the two as pending, and returns true.
     fn schedule_remote_check(&self, image: &PartitionImage) -> bool {
         let will_lead = image.leader == Some(self.storage.node);
         let remote = if will_lead {
@@ -94,7 +102,8 @@ impl Partition {
             return false;
         };
 
-        // An unclean election or a crash since the last upload may have replaced the uploaded records here.
+        // An unclean election or a crash since the last upload may have replaced the uploaded
+        // records here.
         let may_diverge = remote.last_epoch.is_some_and(|last_epoch| {
             image
                 .election_state
@@ -127,7 +136,10 @@ impl Partition {
         true
     }
 
-    /// Makes a new leader's log continue after the records in tiered storage. If that fails, returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds `truncation_lock` until the role has changed, because as a follower it may still be about to truncate.
+    /// Makes a new leader's log continue after the records in tiered storage. If that fails,
+    /// returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds
+    /// `truncation_lock` until the role has changed, because as a follower it may still be about to
+    /// truncate.
     pub(super) fn align_with_remote_log(&self, image: &PartitionImage) -> Option<PartitionImage> {
         let needs_check = self.schedule_remote_check(image);
         if !needs_check {
@@ -145,7 +157,8 @@ impl Partition {
         }
     }
 
-    /// Declines to lead: logs `reason`, asks the controller for another leader if there are other replicas, and returns `image` without a leader.
+    /// Declines to lead: logs `reason`, asks the controller for another leader if there are other
+    /// replicas, and returns `image` without a leader.
     pub(super) fn decline_leadership(
         &self,
         image: &PartitionImage,
@@ -169,7 +182,10 @@ impl Partition {
         }
     }
 
-    /// Carries out the pending comparison of a new leader's log with the remote log (tiered storage), if there is one. A leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were acknowledged, and the remote log has the last copy.
+    /// Carries out the pending comparison of a new leader's log with the remote log (tiered
+    /// storage), if there is one. A leader that lacks uploaded records, after an unclean election
+    /// or a crash, continues after them. They were acknowledged, and the remote log has the last
+    /// copy.
     pub(super) fn run_pending_remote_check(&self, log: &Log) -> Result<(), LogError> {
         let pending = *self.pending_remote_check.lock();
         if let Some((pending, remote)) = pending.zip(self.remote_log()) {
@@ -179,7 +195,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Restarts the local log at the end of the remote log (tiered storage), if it ends earlier or has other records there. Then writes the markers that it lacks for transactions that began in the remote log.
+    /// Restarts the local log at the end of the remote log (tiered storage), if it ends earlier or
+    /// has other records there. Then writes the markers that it lacks for transactions that began
+    /// in the remote log.
     fn continue_after_remote_log(
         &self,
         log: &Log,
@@ -201,7 +219,9 @@ impl Partition {
             "the new leader lacks records that the bucket has, and continues after them"
         );
 
-        // The last leader may have moved a delayed record to the end that is lost now. This log may have an earlier copy. It must not be delivered from here, because the skipped offsets may hold its delivery or its cancellation.
+        // The last leader may have moved a delayed record to the end that is lost now. This log may
+        // have an earlier copy. It must not be delivered from here, because the skipped offsets may
+        // hold its delivery or its cancellation.
         if log.log_end() >= remote_end || self.delays_delivery() {
             self.quarantine_from(log, log.log_start())?;
         }
@@ -213,7 +233,9 @@ impl Partition {
     }
 }
 
-/// Writes the markers that a log lacks for the transactions that cross the end of the remote log (tiered storage): their records were uploaded, but their markers were not. A log that is restored from a backup knows the outcomes only by them.
+/// Writes the markers that a log lacks for the transactions that cross the end of the remote log
+/// (tiered storage): their records were uploaded, but their markers were not. A log that is
+/// restored from a backup knows the outcomes only by them.
 fn write_missing_markers(
     log: &Log,
     remote: &RemoteLogRange,
@@ -233,7 +255,8 @@ fn write_missing_markers(
         let producer_id = ProducerId(crossing.producer);
         let producer_epoch = ProducerEpoch(crossing.epoch);
         let open_producer = producers.iter().find(|producer| {
-            // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
+            // A new replica may have begun inside the transaction. It has then seen no marker of
+            // that producer.
             let continues_crossing = |start| {
                 may_diverge
                     && producer.epoch == producer_epoch
@@ -287,7 +310,8 @@ mod tests {
 
     use super::*;
 
-    /// The bucket ends at offset 100, inside a committed transaction. The replica has copied one more batch of it.
+    /// The bucket ends at offset 100, inside a committed transaction. The replica has copied one
+    /// more batch of it.
     #[test]
     fn a_recovered_replica_that_began_inside_a_transaction_ends_it_once() {
         let sim = Sim::new(1);

@@ -1,4 +1,5 @@
-//! Counters for metrics: what clients have written to a replica and read from it since the process started.
+//! Counters for metrics: what clients have written to a replica and read from it since the process
+//! started.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -46,7 +47,8 @@ impl Partition {
         }
     }
 
-    /// The size of the local segments, without ever opening the log. A log that waits for recovery counts as empty.
+    /// The size of the local segments, without ever opening the log. A log that waits for recovery
+    /// counts as empty.
     #[must_use]
     pub fn known_size_bytes(&self) -> u64 {
         match &*self.log.load() {

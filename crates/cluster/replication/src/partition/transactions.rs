@@ -8,7 +8,9 @@ use records::{ProducerEpoch, ProducerId};
 use super::{AppendedBatches, Partition, PartitionAppendError};
 
 impl Partition {
-    /// Starts the verification (KIP-890) that a transactional batch of this producer needs before it may be appended: the caller has to ask the transaction coordinator. `None` if its transaction is already open here.
+    /// Starts the verification (KIP-890) that a transactional batch of this producer needs before
+    /// it may be appended: the caller has to ask the transaction coordinator. `None` if its
+    /// transaction is already open here.
     pub fn required_verification(
         self: &Arc<Partition>,
         producer: ProducerId,
@@ -17,7 +19,8 @@ impl Partition {
         self.with_leader_log(|log| log.start_verification(producer, epoch))
     }
 
-    /// Checks that a transactional batch of this producer could be appended now. `verification` is the one that the transaction coordinator has confirmed, if any (KIP-890).
+    /// Checks that a transactional batch of this producer could be appended now. `verification` is
+    /// the one that the transaction coordinator has confirmed, if any (KIP-890).
     pub fn check_transaction(
         self: &Arc<Partition>,
         producer: ProducerId,
@@ -27,7 +30,8 @@ impl Partition {
         self.with_leader_log(|log| log.check_transaction(producer, epoch, verification))
     }
 
-    /// Runs `inspect` on the log if this node leads, however small the ISR is. Reopens the log as often as it is closed meanwhile.
+    /// Runs `inspect` on the log if this node leads, however small the ISR is. Reopens the log as
+    /// often as it is closed meanwhile.
     fn with_leader_log<T>(
         self: &Arc<Partition>,
         inspect: impl Fn(&Log) -> Result<T, AppendError>,
@@ -42,7 +46,8 @@ impl Partition {
         }
     }
 
-    /// Writes the marker that ends a transaction. It takes effect once all in-sync replicas have it.
+    /// Writes the marker that ends a transaction. It takes effect once all in-sync replicas have
+    /// it.
     pub fn append_marker(
         self: &Arc<Partition>,
         marker: &TransactionMarker,

@@ -1,8 +1,12 @@
-//! The leader sends batches ahead of what an in-sync follower has stored, and the follower acknowledges them as they become durable.
+//! The leader sends batches ahead of what an in-sync follower has stored, and the follower
+//! acknowledges them as they become durable.
 //!
-//! Any other follower gets one response for each position that it reports. So does one whose window is used up.
+//! Any other follower gets one response for each position that it reports. So does one whose window
+//! is used up.
 //!
-//! Invariant: `stored_end <= position.offset` for each attached follower. The two differ only after the leader has found that the reported position matches its log. So an acknowledgement between them needs no other comparison.
+//! Invariant: `stored_end <= position.offset` for each attached follower. The two differ only after
+//! the leader has found that the reported position matches its log. So an acknowledgement between
+//! them needs no other comparison.
 
 use std::sync::Arc;
 
@@ -14,7 +18,8 @@ use super::leading::LeaderOffsets;
 use super::session::FetchSession;
 use super::{Partition, log_ends_of};
 
-/// What a follower gets of one partition between two acknowledgements. It limits what a slow disk has to catch up on.
+/// What a follower gets of one partition between two acknowledgements. It limits what a slow disk
+/// has to catch up on.
 const WINDOW_BYTES: usize = 4 << 20;
 
 /// How much a follower has stored of the batches that were streamed after a position.
@@ -28,7 +33,9 @@ pub(crate) struct FollowerAck {
 }
 
 impl Partition {
-    /// Called when the leader sends `slice` from `position`. Moves the follower's position past the slice, so that the next batches follow without another fetch. Returns whether it did: the follower has to be in the ISR, and its unacknowledged bytes within the window.
+    /// Called when the leader sends `slice` from `position`. Moves the follower's position past the
+    /// slice, so that the next batches follow without another fetch. Returns whether it did: the
+    /// follower has to be in the ISR, and its unacknowledged bytes within the window.
     pub(super) fn advance_send_window(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -60,7 +67,8 @@ impl Partition {
         follower.position.offset = slice.next_offset;
         follower.position.last_epoch = last_epoch;
 
-        // An append that this misses finds the follower marked as caught up, and notifies it: it takes the lock after the record is in the log.
+        // An append that this misses finds the follower marked as caught up, and notifies it: it
+        // takes the lock after the record is in the log.
         follower.is_caught_up = self
             .log
             .load()
@@ -83,7 +91,9 @@ impl Partition {
         true
     }
 
-    /// Records on the leader that a follower has stored streamed batches, which may move the high watermark, and reopens its send window. Ignores an acknowledgement that is outdated or exceeds what was sent.
+    /// Records on the leader that a follower has stored streamed batches, which may move the high
+    /// watermark, and reopens its send window. Ignores an acknowledgement that is outdated or
+    /// exceeds what was sent.
     pub(crate) fn handle_follower_ack(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -116,7 +126,9 @@ impl Partition {
         wakeups.wake();
     }
 
-    /// This follower's acknowledgement for the batches that it has received up to `position`: how many of them it has stored. `None` if the log is closed, has changed or has failed, so that the follower has to report a new fetch position instead.
+    /// This follower's acknowledgement for the batches that it has received up to `position`: how
+    /// many of them it has stored. `None` if the log is closed, has changed or has failed, so that
+    /// the follower has to report a new fetch position instead.
     pub(crate) fn build_ack(&self, position: &ReplicaPosition) -> Option<FollowerAck> {
         let log = self.log_if_open()?;
         let ends = log_ends_of(&log);

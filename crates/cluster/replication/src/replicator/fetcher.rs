@@ -1,4 +1,5 @@
-//! The task that fetches all partitions of one leader. It connects again whenever the connection ends.
+//! The task that fetches all partitions of one leader. It connects again whenever the connection
+//! ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub(super) struct Fetcher {
     pub backoff: Duration,
 }
 
-/// The leader's address and this node's broker epoch, with which a connection was made. The connection ends when one of them changes.
+/// The leader's address and this node's broker epoch, with which a connection was made. The
+/// connection ends when one of them changes.
 pub(super) struct ConnectionParams {
     pub address: String,
     pub local_broker_epoch: i64,
@@ -44,7 +46,8 @@ impl Fetcher {
         }
     }
 
-    /// Fetches from the leader while any partition follows it, and reconnects with a backoff. Runs until aborted.
+    /// Fetches from the leader while any partition follows it, and reconnects with a backoff. Runs
+    /// until aborted.
     pub async fn run(mut self) {
         let mut partitions = FollowedPartitions::new(self.leader, self.context.clone());
         loop {
@@ -58,7 +61,8 @@ impl Fetcher {
                 tracing::debug!(leader = %self.leader, %error, "copying was interrupted");
             }
 
-            // A wakeup ends the backoff: the metadata may say that the leader is back, or has a new address.
+            // A wakeup ends the backoff: the metadata may say that the leader is back, or has a new
+            // address.
             self.backoff =
                 match env::clock::timeout(self.backoff, self.work_queue.wait_for_wakeup()).await {
                     Some(()) => Duration::ZERO,
@@ -67,7 +71,8 @@ impl Fetcher {
         }
     }
 
-    /// How to connect to the leader now. `None` if its address is unknown, or this node is not registered yet.
+    /// How to connect to the leader now. `None` if its address is unknown, or this node is not
+    /// registered yet.
     fn connection_params(&self) -> Option<ConnectionParams> {
         Some(ConnectionParams {
             address: self.context.address_of(self.leader)?,

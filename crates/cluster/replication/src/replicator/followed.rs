@@ -1,4 +1,5 @@
-//! The partitions that a fetcher replicates from one leader, and which of their positions have to be reported or acknowledged.
+//! The partitions that a fetcher replicates from one leader, and which of their positions have to
+//! be reported or acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::partition::context::ReplicationContext;
 use crate::partition::{FetchOutcome, NextFetch, Partition};
 use crate::throttle::throttled_bytes;
 
-/// Responses with more bytes are appended by a thread that may block. Copying and checking a megabyte takes too long for a thread that serves connections.
+/// Responses with more bytes are appended by a thread that may block. Copying and checking a
+/// megabyte takes too long for a thread that serves connections.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
 /// How long to wait before a position is reported again after something failed.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -109,7 +111,8 @@ impl FollowedPartitions {
         !self.awaiting_retry.is_empty()
     }
 
-    /// Begins to fetch those of the `changed` partitions that follow this fetcher's leader, and stops fetching the others.
+    /// Begins to fetch those of the `changed` partitions that follow this fetcher's leader, and
+    /// stops fetching the others.
     pub fn update_partitions(&mut self, changed: Vec<Arc<Partition>>) {
         for partition in changed {
             let key = partition_key(&partition);
@@ -130,7 +133,8 @@ impl FollowedPartitions {
         }
     }
 
-    /// Stops fetching a partition. If the leader has a position for it, the next report tells it to forget that.
+    /// Stops fetching a partition. If the leader has a position for it, the next report tells it to
+    /// forget that.
     fn remove_partition(&mut self, key: PartitionKey) {
         for keys in [
             &mut self.unreported,
@@ -145,7 +149,8 @@ impl FollowedPartitions {
         }
     }
 
-    /// Prepares for a new fetch session, in which the leader knows nothing: the positions of all partitions have to be reported again.
+    /// Prepares for a new fetch session, in which the leader knows nothing: the positions of all
+    /// partitions have to be reported again.
     pub fn reset_for_new_session(&mut self) {
         self.unreported = self.partitions.keys().copied().collect();
         self.syncing.clear();
@@ -155,7 +160,8 @@ impl FollowedPartitions {
         self.unacknowledged.clear();
     }
 
-    /// Queues the partitions whose fetch has failed for the next report, once the retry delay has passed. Starts that delay if it is not running.
+    /// Queues the partitions whose fetch has failed for the next report, once the retry delay has
+    /// passed. Starts that delay if it is not running.
     pub fn release_retries(&mut self) {
         if self.awaiting_retry.is_empty() {
             self.retry_at = None;
@@ -170,7 +176,8 @@ impl FollowedPartitions {
         }
     }
 
-    /// Queues throttled partitions for the next fetch, as far as the replication throttle allows. Returns the time until it allows more, or `None` if no partition waits.
+    /// Queues throttled partitions for the next fetch, as far as the replication throttle allows.
+    /// Returns the time until it allows more, or `None` if no partition waits.
     pub fn release_throttled(&mut self) -> Option<Duration> {
         let throttle = &self.context.follower_throttle;
         while let Some(&key) = self.throttled.front() {
@@ -192,7 +199,9 @@ impl FollowedPartitions {
         None
     }
 
-    /// Charges the replication throttle for a response that was appended. Returns whether the partition's next fetch has to wait for the throttle, because the replica is throttled and still behind.
+    /// Charges the replication throttle for a response that was appended. Returns whether the
+    /// partition's next fetch has to wait for the throttle, because the replica is throttled and
+    /// still behind.
     fn charge_throttle(&mut self, key: PartitionKey, records: &ReplicaRecords) -> bool {
         let high_watermark = records.high_watermark;
         let Some(followed) = self.partitions.get_mut(&key) else {
@@ -244,7 +253,8 @@ impl FollowedPartitions {
         followed.throttled_high_watermark.is_some()
     }
 
-    /// Takes the fetch positions to report to the leader now, and the partitions that are no longer fetched. Logs that have to be opened for that are opened on a blocking thread.
+    /// Takes the fetch positions to report to the leader now, and the partitions that are no longer
+    /// fetched. Logs that have to be opened for that are opened on a blocking thread.
     pub async fn take_positions(&mut self) -> (Vec<ReplicaPosition>, Vec<PartitionKey>) {
         // Their sync may have finished since the last report.
         self.unreported.append(&mut self.syncing);
@@ -285,7 +295,8 @@ impl FollowedPartitions {
         (positions, std::mem::take(&mut self.forgotten))
     }
 
-    /// Takes the acknowledgements for the streamed batches that have become durable since the last call. A partition stays in `unacknowledged` while more of its batches wait for a sync.
+    /// Takes the acknowledgements for the streamed batches that have become durable since the last
+    /// call. A partition stays in `unacknowledged` while more of its batches wait for a sync.
     pub fn take_acks(&mut self) -> Vec<PartitionAck> {
         let mut acks = Vec::new();
         self.unacknowledged.retain(|key| {
@@ -314,7 +325,8 @@ impl FollowedPartitions {
         acks
     }
 
-    /// Requests a sync of the unacknowledged batches. None was requested if their topic had `durability=relaxed` when they arrived.
+    /// Requests a sync of the unacknowledged batches. None was requested if their topic had
+    /// `durability=relaxed` when they arrived.
     pub fn flush_unacknowledged(&self) {
         for followed in self
             .unacknowledged
@@ -325,7 +337,9 @@ impl FollowedPartitions {
         }
     }
 
-    /// Gives a partition's fetch position the next serial number, which the leader's responses repeat, and adds it to `positions`. A partition that has no position now waits for its sync or a retry, or is removed.
+    /// Gives a partition's fetch position the next serial number, which the leader's responses
+    /// repeat, and adds it to `positions`. A partition that has no position now waits for its sync
+    /// or a retry, or is removed.
     fn add_position(
         &mut self,
         key: PartitionKey,
@@ -359,7 +373,9 @@ impl FollowedPartitions {
         }
     }
 
-    /// Applies the leader's response for each partition: appends, truncates or schedules a retry. Small responses are applied on this thread, and the rest on a blocking one. The appends share a sync.
+    /// Applies the leader's response for each partition: appends, truncates or schedules a retry.
+    /// Small responses are applied on this thread, and the rest on a blocking one. The appends
+    /// share a sync.
     pub async fn apply_responses(
         &mut self,
         responses: Vec<(ReplicaPartitionResponse, StreamPosition)>,
@@ -409,7 +425,9 @@ impl FollowedPartitions {
         }
     }
 
-    /// Pairs the leader's response for one partition with that partition and its fetch position. `None` if the response is outdated, does not begin at the log end, or is an error. In the last two cases, the position is reported again.
+    /// Pairs the leader's response for one partition with that partition and its fetch position.
+    /// `None` if the response is outdated, does not begin at the log end, or is an error. In the
+    /// last two cases, the position is reported again.
     fn match_response(
         &mut self,
         response: ReplicaPartitionResponse,
@@ -446,7 +464,8 @@ impl FollowedPartitions {
         None
     }
 
-    /// Applies fetched batches on a thread that may wait for the disk, and starts one sync for all of them.
+    /// Applies fetched batches on a thread that may wait for the disk, and starts one sync for all
+    /// of them.
     async fn apply_on_blocking_thread(
         &mut self,
         deferred: BTreeMap<PartitionKey, FetchedPartition>,
@@ -467,7 +486,8 @@ impl FollowedPartitions {
         }
     }
 
-    /// Waits for blocking work. The result is empty if the runtime is stopping, or if the work has panicked, which stops the node.
+    /// Waits for blocking work. The result is empty if the runtime is stopping, or if the work has
+    /// panicked, which stops the node.
     async fn join_blocking<T: 'static>(&self, work: env::Blocking<Vec<T>>) -> Vec<T> {
         work.await.unwrap_or_else(|error| {
             if error.is_panic() {
@@ -480,7 +500,9 @@ impl FollowedPartitions {
         })
     }
 
-    /// Decides from the result of applying a response when the partition reports its next fetch position: at once, after the throttle or a retry delay, or not at all while the leader goes on streaming.
+    /// Decides from the result of applying a response when the partition reports its next fetch
+    /// position: at once, after the throttle or a retry delay, or not at all while the leader goes
+    /// on streaming.
     fn schedule_next_fetch(&mut self, fetched: &FetchedPartition, outcome: FetchOutcome) {
         let key = partition_key(&fetched.partition);
         let has_moved = matches!(

@@ -1,6 +1,8 @@
 //! The messages of a stream between a leader and a follower.
 //!
-//! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of a response follow its message as they are. Fields are encoded by position, so a change needs a new [`OPEN_STREAM`].
+//! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of
+//! a response follow its message as they are. Fields are encoded by position, so a change needs a
+//! new [`OPEN_STREAM`].
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -59,7 +61,8 @@ pub(super) struct WirePosition {
     bytes_max: i32,
 }
 
-/// An [`FollowerResponse`] without its batches, as it is encoded. A leader's message is a list of these.
+/// An [`FollowerResponse`] without its batches, as it is encoded. A leader's message is a list of
+/// these.
 #[derive(Serialize, Deserialize)]
 struct PartitionHeader {
     topic: Uuid,
@@ -82,7 +85,8 @@ struct BatchesHeader {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamPosition {
     pub serial: u64,
-    /// The follower's log has to end here. The batches alone could not show that, because compaction leaves gaps.
+    /// The follower's log has to end here. The batches alone could not show that, because
+    /// compaction leaves gaps.
     pub fetch_offset: Offset,
     pub streams_more: bool,
 }
@@ -187,7 +191,8 @@ pub fn encode_response_header(responses: &[FollowerResponse]) -> io::Result<Vec<
     )
 }
 
-/// Encodes a frame up to the end of `message`. Its length includes the `following_bytes` that the caller sends after it.
+/// Encodes a frame up to the end of `message`. Its length includes the `following_bytes` that the
+/// caller sends after it.
 fn encode_frame(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(256);
     frame.extend([0; LEN_BYTES]);
@@ -200,7 +205,8 @@ fn encode_frame(message: &impl Serialize, following_bytes: usize) -> io::Result<
     Ok(frame)
 }
 
-/// Decodes a leader's response frame into one response for each partition. Their batches are slices of `frame`, and are not copied.
+/// Decodes a leader's response frame into one response for each partition. Their batches are slices
+/// of `frame`, and are not copied.
 pub(super) fn decode_response(
     frame: &Bytes,
 ) -> io::Result<Vec<(ReplicaPartitionResponse, StreamPosition)>> {
@@ -225,7 +231,8 @@ pub(super) fn decode_response(
             }),
             Err(FollowerFetchError::OutOfRange) => Err(ReplicaFetchError::OutOfRange),
             Err(FollowerFetchError::Storage) => Err(ReplicaFetchError::Storage),
-            // All of these mean that one of the two nodes has stale metadata, and the follower retries.
+            // All of these mean that one of the two nodes has stale metadata, and the follower
+            // retries.
             Err(
                 FollowerFetchError::UnknownPartition
                 | FollowerFetchError::NotLeader

@@ -1,7 +1,7 @@
 //! ISR changes to propose to the controller, and replicas that fall behind.
 //!
-//! A partition is watched while one of its replicas is behind or out of sync. One timer checks all watched
-//! partitions, and exists only while there are any.
+//! A partition is watched while one of its replicas is behind or out of sync. One timer checks all
+//! watched partitions, and exists only while there are any.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,8 @@ pub(super) struct IsrChanges {
 
 #[derive(Debug, Default)]
 struct IsrChangeLists {
-    /// The partitions of the last proposed changes. An update of a partition does not remove it, because that update need not be the result of the change.
+    /// The partitions of the last proposed changes. An update of a partition does not remove it,
+    /// because that update need not be the result of the change.
     in_flight: HashMap<(TopicId, i32), Weak<Partition>>,
     /// Partitions whose ISR a task checks again after a moment.
     awaiting_retry: Vec<Arc<Partition>>,
@@ -72,7 +73,10 @@ impl CommitProgress {
 }
 
 impl Replicator {
-    /// Waits until leaders on this node need other ISRs, and takes the changes to propose to the controller (AlterPartition). Each change has to be followed by new metadata for its partition or by [`Replicator::on_isr_change_failed`], which has to come before the next call.
+    /// Waits until leaders on this node need other ISRs, and takes the changes to propose to the
+    /// controller (AlterPartition). Each change has to be followed by new metadata for its
+    /// partition or by [`Replicator::on_isr_change_failed`], which has to come before the next
+    /// call.
     pub async fn next_isr_changes(&self) -> Vec<IsrChange> {
         self.isr_changes.lists.lock().in_flight = HashMap::new();
         loop {
@@ -97,7 +101,9 @@ impl Replicator {
         }
     }
 
-    /// Handles an ISR change that the controller rejected, or did not respond to (`None`). If it is still needed, it is proposed again after a moment. An unanswered change may have been made, so the high watermark waits for its replicas until it is decided.
+    /// Handles an ISR change that the controller rejected, or did not respond to (`None`). If it is
+    /// still needed, it is proposed again after a moment. An unanswered change may have been made,
+    /// so the high watermark waits for its replicas until it is decided.
     pub fn on_isr_change_failed(
         self: &Arc<Self>,
         change: &IsrChange,
@@ -118,7 +124,8 @@ impl Replicator {
         }
     }
 
-    /// Checks the partition's ISR again after [`RETRY_AFTER`]. One task serves all partitions that are added meanwhile.
+    /// Checks the partition's ISR again after [`RETRY_AFTER`]. One task serves all partitions that
+    /// are added meanwhile.
     fn schedule_isr_retry(self: &Arc<Self>, partition: Arc<Partition>) {
         let is_first = {
             let mut lists = self.isr_changes.lists.lock();
@@ -138,13 +145,15 @@ impl Replicator {
         }
     }
 
-    /// The partitions that this node leads, and that have committed none of their waiting records for some seconds.
+    /// The partitions that this node leads, and that have committed none of their waiting records
+    /// for some seconds.
     #[must_use]
     pub fn stuck_partitions(&self) -> Vec<PartitionId> {
         self.watched.stuck.lock().clone()
     }
 
-    /// Periodically checks the watched partitions for lagging followers, and sleeps while there are none. Runs until aborted.
+    /// Periodically checks the watched partitions for lagging followers, and sleeps while there are
+    /// none. Runs until aborted.
     pub(super) async fn run_lag_checks(self: Arc<Self>) {
         loop {
             if self.watched.partitions.lock().is_empty() {
@@ -155,7 +164,9 @@ impl Replicator {
         }
     }
 
-    /// Checks the watched partitions for lagging followers, and stops watching those that have caught up. Also updates the list of stuck partitions, whose high watermark does not move, and warns when the first one appears.
+    /// Checks the watched partitions for lagging followers, and stops watching those that have
+    /// caught up. Also updates the list of stuck partitions, whose high watermark does not move,
+    /// and warns when the first one appears.
     pub(super) fn check_watched_partitions(&self) {
         let now = self.context.env.clock.monotonic();
         let max_lag = Duration::from_millis(self.max_lag_ms.load(Ordering::Relaxed));

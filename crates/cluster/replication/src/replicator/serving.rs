@@ -1,4 +1,5 @@
-//! The leader's end of a stream. The caller owns the socket and sends the responses, because it can send from files.
+//! The leader's end of a stream. The caller owns the socket and sends the responses, because it can
+//! send from files.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -38,7 +39,9 @@ pub struct ReportReader<'a> {
 }
 
 impl Replicator {
-    /// Opens a fetch session for the follower that sent `hello`, the bytes after [`OPEN_STREAM`](super::OPEN_STREAM). Returns `None` if they are malformed, name an unknown node, or have a stale broker epoch.
+    /// Opens a fetch session for the follower that sent `hello`, the bytes after
+    /// [`OPEN_STREAM`](super::OPEN_STREAM). Returns `None` if they are malformed, name an unknown
+    /// node, or have a stale broker epoch.
     #[must_use]
     pub fn accept_stream(&self, hello: &[u8]) -> Option<FollowerStream> {
         let Hello { node, broker_epoch } = postcard::from_bytes(hello).ok()?;
@@ -58,7 +61,8 @@ impl Replicator {
 }
 
 impl FollowerStream {
-    /// The reader of the follower's fetch positions and acknowledgements. The caller has to poll it, also while it waits for a response or sends one.
+    /// The reader of the follower's fetch positions and acknowledgements. The caller has to poll
+    /// it, also while it waits for a response or sends one.
     #[must_use]
     pub fn report_reader(&self) -> ReportReader<'_> {
         ReportReader {
@@ -68,7 +72,8 @@ impl FollowerStream {
         }
     }
 
-    /// Waits for the next response to the follower. The caller sends its [header](super::encode_response_header), and then the batches of all partitions.
+    /// Waits for the next response to the follower. The caller sends its
+    /// [header](super::encode_response_header), and then the batches of all partitions.
     pub async fn next_response(
         &self,
         find_partition: PartitionLookup<'_>,
@@ -89,7 +94,9 @@ impl Drop for FollowerStream {
 }
 
 impl ReportReader<'_> {
-    /// Applies all acknowledgements and fetch positions that have arrived from the follower, and drives the heartbeat, which makes the leader respond even without new records. It is ready only when the stream has ended.
+    /// Applies all acknowledgements and fetch positions that have arrived from the follower, and
+    /// drives the heartbeat, which makes the leader respond even without new records. It is ready
+    /// only when the stream has ended.
     pub fn poll(
         &mut self,
         context: &mut task::Context<'_>,

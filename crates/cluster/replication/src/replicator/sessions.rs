@@ -1,4 +1,5 @@
-//! The sessions of all followers. A follower has one session with this node, which its next one replaces.
+//! The sessions of all followers. A follower has one session with this node, which its next one
+//! replaces.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::partition::session::FetchSession;
 pub(super) struct FetchSessions(Mutex<HashMap<NodeId, Arc<FetchSession>>>);
 
 impl FetchSessions {
-    /// Registers a follower's new session, and closes its previous one. Returns `None` if the follower already has a session with a newer broker epoch.
+    /// Registers a follower's new session, and closes its previous one. Returns `None` if the
+    /// follower already has a session with a newer broker epoch.
     pub fn register(&self, session: Arc<FetchSession>) -> Option<Arc<FetchSession>> {
         let mut sessions = self.0.lock();
         if sessions
@@ -31,7 +33,8 @@ impl FetchSessions {
         Some(session)
     }
 
-    /// Closes the sessions with a stale broker epoch, and those of nodes that left the cluster, for which `broker_epoch_of` returns `None`.
+    /// Closes the sessions with a stale broker epoch, and those of nodes that left the cluster, for
+    /// which `broker_epoch_of` returns `None`.
     pub fn close_stale(&self, broker_epoch_of: impl Fn(NodeId) -> Option<i64>) {
         let mut stale = Vec::new();
         self.0.lock().retain(|node, session| {

@@ -1,4 +1,5 @@
-//! The follower's end of a stream. It appends what arrives, also during a sync, and reports what has become durable.
+//! The follower's end of a stream. It appends what arrives, also during a sync, and reports what
+//! has become durable.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -17,7 +18,9 @@ use super::frames::{FollowerReport, HEARTBEAT_INTERVAL, Hello, WirePosition, dec
 const MISSED_HEARTBEATS_MAX: u32 = 12;
 
 impl Fetcher {
-    /// Connects to the leader, reports the fetch positions, and applies the responses that the leader streams back. Returns when no partition is left or `params` are out of date, and fails when the connection breaks or stays silent.
+    /// Connects to the leader, reports the fetch positions, and applies the responses that the
+    /// leader streams back. Returns when no partition is left or `params` are out of date, and
+    /// fails when the connection breaks or stays silent.
     pub(super) async fn run_stream(
         &mut self,
         params: &ConnectionParams,
@@ -77,7 +80,8 @@ impl Fetcher {
     }
 }
 
-/// Sends the leader the pending acknowledgements, the new fetch positions, and the partitions that are no longer fetched, if there are any.
+/// Sends the leader the pending acknowledgements, the new fetch positions, and the partitions that
+/// are no longer fetched, if there are any.
 async fn send_report(socket: &mut Stream, partitions: &mut FollowedPartitions) -> io::Result<()> {
     let acks = partitions.take_acks();
     let (positions, forgotten) = partitions.take_positions().await;

@@ -571,7 +571,8 @@ async fn a_new_replica_joins_if_it_hears_of_itself_before_its_leader_does() {
     cluster.stop().await;
 }
 
-/// An upload to the bucket and the step of a mirror update a partition, and leave its epochs as they are.
+/// An upload to the bucket and the step of a mirror update a partition, and leave its epochs as
+/// they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
     let mut cluster = Cluster::new(1);
@@ -604,7 +605,8 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
         assert_eq!(changes[0].isr.len(), 3, "{changes:?}");
     }
 
-    // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
+    // An earlier attempt may have added the replica before the leader was removed, so the replica
+    // still has to count.
     let removed = metadata::ControllerError::UnknownBroker { node: NodeId(0) };
     assert!(
         !leader

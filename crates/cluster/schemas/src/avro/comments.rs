@@ -1,6 +1,8 @@
-//! The comments that Java's parser allows in a schema: `//` and `/* */`, but none after the schema's end.
+//! The comments that Java's parser allows in a schema: `//` and `/* */`, but none after the
+//! schema's end.
 
-/// Replaces the comments in an Avro schema with spaces, so that it parses as JSON and an error still names the right line and column.
+/// Replaces the comments in an Avro schema with spaces, so that it parses as JSON and an error
+/// still names the right line and column.
 pub(super) fn blank_comments(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.trim_start_matches('\u{feff}').as_bytes();
@@ -48,7 +50,8 @@ pub(super) fn blank_comments(text: &str) -> Vec<u8> {
     out
 }
 
-/// Splits `text` into its leading comment and the rest. `None` if it does not start with a complete comment.
+/// Splits `text` into its leading comment and the rest. `None` if it does not start with a complete
+/// comment.
 fn split_comment(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let len = match text {
         [b'/', b'/', rest @ ..] => {

@@ -1,7 +1,7 @@
 //! Whether a reader can read what a writer writes, by the rules of Java's `SchemaCompatibility`.
 //!
-//! The first pass visits pairs of types in Java's order, because a pair in progress counts as compatible and so the
-//! order can decide. The second pass turns the mismatches into messages.
+//! The first pass visits pairs of types in Java's order, because a pair in progress counts as
+//! compatible and so the order can decide. The second pass turns the mismatches into messages.
 
 use std::collections::{HashMap, HashSet};
 
@@ -34,9 +34,11 @@ struct Comparison<'a> {
     reader: &'a Types,
     writer: &'a Types,
     budget: &'a mut WorkBudget,
-    /// The cached result for each pair of composite types. A pair in progress has no mismatches yet.
+    /// The cached result for each pair of composite types. A pair in progress has no mismatches
+    /// yet.
     mismatches_by_pair: HashMap<TypePair, Vec<Mismatch<'a>>>,
-    /// The first field whose name and aliases match several of the writer's. Java fails on it, even within a branch that it only tries.
+    /// The first field whose name and aliases match several of the writer's. Java fails on it, even
+    /// within a branch that it only tries.
     ambiguous_alias: Option<Incompatibility>,
 }
 
@@ -71,7 +73,9 @@ pub(super) fn find_incompatibilities(
 }
 
 impl<'a> Comparison<'a> {
-    /// Whether the reader's Avro type in `pair` can read the writer's. Results for records, arrays, maps and unions are cached, which also ends the recursion of recursive types. Fails if the comparison takes too much work or goes too deep.
+    /// Whether the reader's Avro type in `pair` can read the writer's. Results for records, arrays,
+    /// maps and unions are cached, which also ends the recursion of recursive types. Fails if the
+    /// comparison takes too much work or goes too deep.
     fn can_read(&mut self, pair: TypePair, depth: usize) -> Result<bool, BudgetExceeded> {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
@@ -172,7 +176,8 @@ impl<'a> Comparison<'a> {
         Ok(mismatches)
     }
 
-    /// Compares a nested pair of reader and writer types. `None` if they are compatible. Otherwise the mismatch adds `path_segment` to the field path.
+    /// Compares a nested pair of reader and writer types. `None` if they are compatible. Otherwise
+    /// the mismatch adds `path_segment` to the field path.
     fn compare_nested(
         &mut self,
         path_segment: &'a str,
@@ -182,7 +187,9 @@ impl<'a> Comparison<'a> {
         Ok((!self.can_read(pair, depth)?).then_some(Mismatch::Nested(path_segment, pair)))
     }
 
-    /// Records that no branch of the reader's union can read `writer_type`. Java only says that a branch is missing. The cause is usually in the branch of the same name, so that branch's mismatches are added.
+    /// Records that no branch of the reader's union can read `writer_type`. Java only says that a
+    /// branch is missing. The cause is usually in the branch of the same name, so that branch's
+    /// mismatches are added.
     fn add_missing_branch(
         &mut self,
         branches: &[TypeId],
@@ -201,7 +208,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Whether the reader's type has the writer's name, or an alias for it. Types without names always match.
+    /// Whether the reader's type has the writer's name, or an alias for it. Types without names
+    /// always match.
     fn names_match(&mut self, reader: &Type, writer: &Type) -> Result<bool, BudgetExceeded> {
         let (Some(reader_name), Some(writer_name)) = (&reader.named, &writer.named) else {
             return Ok(true);
@@ -220,9 +228,11 @@ impl<'a> Comparison<'a> {
         )
     }
 
-    /// Compares one of the reader's fields with the writer's field of the same name or alias. Without one, it needs a default. Returns the mismatch, if any.
+    /// Compares one of the reader's fields with the writer's field of the same name or alias.
+    /// Without one, it needs a default. Returns the mismatch, if any.
     ///
-    /// A field that matches several of the writer's is recorded separately, because that fails the whole comparison.
+    /// A field that matches several of the writer's is recorded separately, because that fails the
+    /// whole comparison.
     fn compare_field(
         &mut self,
         field: &'a Field,
@@ -259,7 +269,9 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Turns the mismatches that the comparison of two Avro schemas has recorded into at most [`BREAKS_MAX`] messages. It walks depth-first from the `root` pair of types, whose field path is `path`, and describes each pair once.
+    /// Turns the mismatches that the comparison of two Avro schemas has recorded into at most
+    /// [`BREAKS_MAX`] messages. It walks depth-first from the `root` pair of types, whose field
+    /// path is `path`, and describes each pair once.
     fn describe_mismatches(
         &mut self,
         root: TypePair,
@@ -292,7 +304,8 @@ impl<'a> Comparison<'a> {
         Ok(incompatibilities)
     }
 
-    /// Describes a mismatch with Java's name of the rule, the problem and a fix. `None` for a mismatch that only points to nested ones.
+    /// Describes a mismatch with Java's name of the rule, the problem and a fix. `None` for a
+    /// mismatch that only points to nested ones.
     fn describe_mismatch(
         &self,
         mismatch: Mismatch<'_>,

@@ -40,7 +40,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Fails if bytes are left over. Avro has no tags, so they are often the only sign of a wrong schema.
+    /// Fails if bytes are left over. Avro has no tags, so they are often the only sign of a wrong
+    /// schema.
     pub(super) fn finish(self) -> Result<(), ValidationError> {
         match self.rest.len() {
             0 => Ok(()),
@@ -60,9 +61,11 @@ impl<'a> Decoder<'a> {
         self.decode_branch(id, branch, depth)
     }
 
-    /// Decodes an Avro value of the type `id` to JSON. If that type is a union, [`Decoder::read_branch`] has already read its index, and `branch` is the chosen type.
+    /// Decodes an Avro value of the type `id` to JSON. If that type is a union,
+    /// [`Decoder::read_branch`] has already read its index, and `branch` is the chosen type.
     ///
-    /// A union's value is normally bare. It is wrapped, as in `{"int": 1}`, if the encoder would otherwise pick another branch for it.
+    /// A union's value is normally bare. It is wrapped, as in `{"int": 1}`, if the encoder would
+    /// otherwise pick another branch for it.
     pub(super) fn decode_branch(
         &mut self,
         id: TypeId,
@@ -92,7 +95,8 @@ impl<'a> Decoder<'a> {
             return Ok(value);
         }
 
-        // The wrapper's key is not in the payload, but counts towards the limit on the decoded size.
+        // The wrapper's key is not in the payload, but counts towards the limit on the decoded
+        // size.
         self.charge_schema_text(branch.full_name())?;
         Ok(Value::Object(Map::from_iter([(
             branch.full_name().to_owned(),
@@ -111,7 +115,8 @@ impl<'a> Decoder<'a> {
             .get(*self.read_indexed(branches, "the union has no branch")?))
     }
 
-    /// Decodes a value of a type that is not a union, within the limits on depth and on the number of values.
+    /// Decodes a value of a type that is not a union, within the limits on depth and on the number
+    /// of values.
     pub(super) fn decode_non_union(
         &mut self,
         ty: &'a Type,
@@ -137,7 +142,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Decodes a value without nested values to JSON. Times, decimals and UUIDs become text, and other bytes become Base64.
+    /// Decodes a value without nested values to JSON. Times, decimals and UUIDs become text, and
+    /// other bytes become Base64.
     fn decode_scalar(&mut self, ty: &'a Type) -> Result<Value, ValidationError> {
         Ok(match &ty.kind {
             TypeKind::Boolean => self.read_boolean()?.into(),
@@ -180,7 +186,8 @@ impl<'a> Decoder<'a> {
         record: &'a Record,
         depth: usize,
     ) -> Result<Value, ValidationError> {
-        // Most records are small, and get their exact capacity. The map of a large one grows as its fields are decoded.
+        // Most records are small, and get their exact capacity. The map of a large one grows as its
+        // fields are decoded.
         let mut object = Map::with_capacity(record.fields.len().min(16));
         for field in &record.fields {
             // Field names are not in the payload, but count towards the limit on the decoded size.
@@ -193,7 +200,8 @@ impl<'a> Decoder<'a> {
         Ok(Value::Object(object))
     }
 
-    /// Decodes an Avro array with items of the type `item_type`. It is a series of blocks that ends with an empty one.
+    /// Decodes an Avro array with items of the type `item_type`. It is a series of blocks that ends
+    /// with an empty one.
     fn decode_array(&mut self, item_type: TypeId, depth: usize) -> Result<Value, ValidationError> {
         let mut items = Vec::new();
         while let count @ 1.. = self.read_block_count()? {
@@ -207,7 +215,8 @@ impl<'a> Decoder<'a> {
         Ok(Value::Array(items))
     }
 
-    /// Decodes an Avro map with values of the type `value_type`. It is a series of blocks that ends with an empty one.
+    /// Decodes an Avro map with values of the type `value_type`. It is a series of blocks that ends
+    /// with an empty one.
     fn decode_map(&mut self, value_type: TypeId, depth: usize) -> Result<Value, ValidationError> {
         let mut object = Map::new();
         while let count @ 1.. = self.read_block_count()? {
@@ -232,8 +241,8 @@ impl<'a> Decoder<'a> {
         Ok(count.unsigned_abs())
     }
 
-    /// Counts text that comes from the schema towards the limit of the decoded size, so that a small payload cannot expand without
-    /// bound.
+    /// Counts text that comes from the schema towards the limit of the decoded size, so that a
+    /// small payload cannot expand without bound.
     fn charge_schema_text(&mut self, text: &str) -> Result<(), ValidationError> {
         self.schema_text_bytes += text.len();
         let bytes_max = self.values_max * BYTES_PER_VALUE;
@@ -246,7 +255,8 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads an index, and returns that item of `list`. `error_prefix` begins the error for an index out of range.
+    /// Reads an index, and returns that item of `list`. `error_prefix` begins the error for an
+    /// index out of range.
     fn read_indexed<T>(
         &mut self,
         list: &'a [T],

@@ -12,7 +12,8 @@ use crate::values::describe_value;
 /// JSON has no number for these.
 pub(super) const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
-/// Returns a field's default. For a float or a double, a finite number in a string becomes that number.
+/// Returns a field's default. For a float or a double, a finite number in a string becomes that
+/// number.
 pub(super) fn parse_default(kind: &TypeKind, json: &Value) -> Value {
     let text = if matches!(kind, TypeKind::Float | TypeKind::Double) {
         json.as_str()
@@ -25,7 +26,8 @@ pub(super) fn parse_default(kind: &TypeKind, json: &Value) -> Value {
     number.map_or_else(|| json.clone(), Value::from)
 }
 
-/// Fails if an Avro field's default is invalid for its type. `enclosing_record` is the field's record, or `None` while that is still being parsed.
+/// Fails if an Avro field's default is invalid for its type. `enclosing_record` is the field's
+/// record, or `None` while that is still being parsed.
 pub(super) fn check_default(
     types: &Types,
     enclosing_record: Option<TypeId>,
@@ -65,7 +67,9 @@ struct DefaultChecker<'a> {
 }
 
 impl DefaultChecker<'_> {
-    /// Whether `value` is valid for an Avro field inside a default. The strings `NaN`, `Infinity` and `-Infinity` pass for a float or a double only if `value` is the default that this very field declares.
+    /// Whether `value` is valid for an Avro field inside a default. The strings `NaN`, `Infinity`
+    /// and `-Infinity` pass for a float or a double only if `value` is the default that this very
+    /// field declares.
     fn is_valid_for_field(
         &mut self,
         field: &Field,
@@ -86,7 +90,8 @@ impl DefaultChecker<'_> {
         self.is_valid_default(field.type_id, value, depth)
     }
 
-    /// Whether `value` is a valid Avro default for the type `id`. Like Java's parser, it accepts any string for an enum or a fixed type, and a match with any branch of a union.
+    /// Whether `value` is a valid Avro default for the type `id`. Like Java's parser, it accepts
+    /// any string for an enum or a fixed type, and a match with any branch of a union.
     fn is_valid_default(
         &mut self,
         id: TypeId,

@@ -1,7 +1,8 @@
 //! From JSON to Avro's binary form.
 //!
-//! It accepts what the decoder produces, and also numbers for logical types and wrapped unions such as `{"int": 1}`. A value that can
-//! be read both ways counts as unwrapped, unless the decoder needs that wrapper.
+//! It accepts what the decoder produces, and also numbers for logical types and wrapped unions such
+//! as `{"int": 1}`. A value that can be read both ways counts as unwrapped, unless the decoder
+//! needs that wrapper.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
@@ -16,7 +17,8 @@ use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
 use crate::outcomes::{BYTES_PER_STEP, ValidationError, WorkBudget, expected_error};
 use crate::values::{as_integer, list_names, too_deep_message};
 
-/// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
+/// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits
+/// when the JSON was parsed.
 pub(super) fn encode(
     schema: &Schema,
     value: &Value,
@@ -35,7 +37,8 @@ pub(super) struct Encoder<'a> {
     rounded_numbers: Option<&'a RoundedNumbers<'a>>,
     out: Vec<u8>,
     is_top_level_bytes: bool,
-    /// The value comes from the schema, where bytes are characters up to 255 and logical types do not count.
+    /// The value comes from the schema, where bytes are characters up to 255 and logical types do
+    /// not count.
     is_encoding_default: bool,
     /// Trying the branches of nested unions can take exponential time.
     budget: WorkBudget,
@@ -55,7 +58,9 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Whether the Avro decoder must wrap a union's JSON `value` in an object that names its `branch`, as in `{"int": 1}`. It must if the encoder would pick another of the `branches` for the bare value, or would take the value itself for a wrapper.
+    /// Whether the Avro decoder must wrap a union's JSON `value` in an object that names its
+    /// `branch`, as in `{"int": 1}`. It must if the encoder would pick another of the `branches`
+    /// for the bare value, or would take the value itself for a wrapper.
     pub(super) fn needs_wrapper(
         &mut self,
         branches: &[TypeId],
@@ -64,7 +69,8 @@ impl<'a> Encoder<'a> {
         depth: usize,
     ) -> bool {
         let types = self.types;
-        // The encoder tries branches in this order: by how well they suit the value (lower is better), and then by position.
+        // The encoder tries branches in this order: by how well they suit the value (lower is
+        // better), and then by position.
         let precedence = |id: TypeId| {
             Some((
                 branch_rank(types.get(id), value)?,
@@ -95,7 +101,8 @@ impl<'a> Encoder<'a> {
             || self.is_over_budget
     }
 
-    /// Whether `value` is an object such as `{"int": 1}` that the decoder would produce as the wrapper of one of `branches`.
+    /// Whether `value` is an object such as `{"int": 1}` that the decoder would produce as the
+    /// wrapper of one of `branches`.
     fn is_wrapper(&mut self, branches: &[TypeId], value: &Value, depth: usize) -> bool {
         let Some((key, inner)) = only_entry(value) else {
             return false;
@@ -116,7 +123,8 @@ impl<'a> Encoder<'a> {
         is_encodable
     }
 
-    /// Charges `steps` to the work budget. Fails from then on once the budget is used up or the output is too large.
+    /// Charges `steps` to the work budget. Fails from then on once the budget is used up or the
+    /// output is too large.
     fn spend(&mut self, steps: usize) -> Result<(), ValidationError> {
         self.is_over_budget |=
             self.budget.spend(steps).is_err() || self.out.len() > DECODED_BYTES_MAX;
@@ -127,7 +135,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Appends the Avro encoding of `value` as the type `id`, and charges its size to the work budget.
+    /// Appends the Avro encoding of `value` as the type `id`, and charges its size to the work
+    /// budget.
     fn write_value(
         &mut self,
         id: TypeId,
@@ -177,7 +186,8 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
-    /// Appends the fields of a record in the schema's order, with defaults for the missing ones. An unknown field is an error.
+    /// Appends the fields of a record in the schema's order, with defaults for the missing ones. An
+    /// unknown field is an error.
     fn write_record(
         &mut self,
         record: &Record,
@@ -226,7 +236,9 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
-    /// Appends the index of the first union branch that can encode `value`, and then the value. It tries the branches from the best [`branch_rank`] to the worst, and then the branch that a wrapper such as `{"int": 1}` names.
+    /// Appends the index of the first union branch that can encode `value`, and then the value. It
+    /// tries the branches from the best [`branch_rank`] to the worst, and then the branch that a
+    /// wrapper such as `{"int": 1}` names.
     fn write_union(
         &mut self,
         branches: &[TypeId],
@@ -261,7 +273,8 @@ impl<'a> Encoder<'a> {
                     inner,
                 ))
             });
-        // The decoder would have produced this wrapper, so it must not be read as a record or a map.
+        // The decoder would have produced this wrapper, so it must not be read as a record or a
+        // map.
         if wrapped.is_some() && !candidates.is_empty() && self.is_wrapper(branches, value, depth) {
             candidates.clear();
         }
@@ -286,7 +299,8 @@ impl<'a> Encoder<'a> {
         Err(best_error.unwrap_or_else(|| expected_error(format!("one of {}", names()), value)))
     }
 
-    /// Appends a value of a type that has no nested values. `None` if the value is invalid for the type.
+    /// Appends a value of a type that has no nested values. `None` if the value is invalid for the
+    /// type.
     fn write_scalar(&mut self, ty: &Type, value: &Value) -> Option<()> {
         match &ty.kind {
             TypeKind::Null => value.as_null()?,
@@ -327,7 +341,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Converts a JSON number to a finite float. NaN and the infinities have to be given as strings.
+    /// Converts a JSON number to a finite float. NaN and the infinities have to be given as
+    /// strings.
     fn to_float<T: Float>(&self, value: &Value) -> Option<T> {
         match (
             value,
@@ -347,7 +362,9 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Converts JSON to the integer of an Avro `int` or `long`. A string has to be the date or time of a logical type. `None` if the value does not fit, or if the number lost digits when the JSON was parsed.
+    /// Converts JSON to the integer of an Avro `int` or `long`. A string has to be the date or time
+    /// of a logical type. `None` if the value does not fit, or if the number lost digits when the
+    /// JSON was parsed.
     fn to_integer(&self, ty: &Type, value: &Value) -> Option<i64> {
         match value {
             Value::String(text) => ty.logical?.parse_time(text),
@@ -362,7 +379,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Converts JSON to the bytes of an Avro `bytes` or `fixed` value. The JSON is a decimal or a UUID for those logical types, and otherwise Base64. `None` if it is invalid.
+    /// Converts JSON to the bytes of an Avro `bytes` or `fixed` value. The JSON is a decimal or a
+    /// UUID for those logical types, and otherwise Base64. `None` if it is invalid.
     fn to_bytes(&self, ty: &Type, value: &Value) -> Option<Vec<u8>> {
         match ty.logical {
             // In a schema's default, each character up to U+00FF stands for one byte.
@@ -380,7 +398,8 @@ impl<'a> Encoder<'a> {
                     _ => decimal.parse(value.as_str()?)?,
                 };
                 match ty.kind {
-                    // A fixed decimal is padded to its size. A huge size is not allocated, and the caller then rejects the length.
+                    // A fixed decimal is padded to its size. A huge size is not allocated, and the
+                    // caller then rejects the length.
                     TypeKind::Fixed(size) if size <= DECODED_BYTES_MAX => sign_extend(&bytes, size),
                     _ => Some(bytes),
                 }
@@ -438,11 +457,12 @@ fn only_entry(value: &Value) -> Option<(&String, &Value)> {
         .next()
 }
 
-/// Whether the decoder prints exactly `text` for a value of this logical type. The encoder also accepts other spellings, such as
-/// another scale of a decimal.
+/// Whether the decoder prints exactly `text` for a value of this logical type. The encoder also
+/// accepts other spellings, such as another scale of a decimal.
 fn prints_as(logical: LogicalType, text: &str) -> bool {
     let printed = match logical {
-        // This runs for each branch of a union and has no limit on its work, so it skips long texts.
+        // This runs for each branch of a union and has no limit on its work, so it skips long
+        // texts.
         _ if text.len() > 64 => None,
         LogicalType::Decimal(decimal) => {
             decimal.parse(text).and_then(|bytes| decimal.format(&bytes))
@@ -454,7 +474,9 @@ fn prints_as(logical: LogicalType, text: &str) -> bool {
     printed.is_some_and(|printed| printed == text)
 }
 
-/// Ranks how well a branch of an Avro union suits a bare JSON `value`. The encoder tries lower ranks first. Exact matches rank lowest, and conversions, such as from text to a timestamp, rank higher. `None` if the branch cannot take the value.
+/// Ranks how well a branch of an Avro union suits a bare JSON `value`. The encoder tries lower
+/// ranks first. Exact matches rank lowest, and conversions, such as from text to a timestamp, rank
+/// higher. `None` if the branch cannot take the value.
 fn branch_rank(branch: &Type, value: &Value) -> Option<u8> {
     let is_logical = branch.logical.is_some();
     Some(match (&branch.kind, value) {

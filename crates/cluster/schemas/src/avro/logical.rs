@@ -1,4 +1,5 @@
-//! Logical types and their text. An invalid or unknown one is ignored, as Avro's specification demands.
+//! Logical types and their text. An invalid or unknown one is ignored, as Avro's specification
+//! demands.
 
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, Time};
@@ -14,7 +15,8 @@ pub(super) const NANOS_PER_MILLI: i64 = 1_000_000;
 pub(super) const NANOS_PER_MICRO: i64 = 1_000;
 
 impl LogicalType {
-    /// The logical type in a type's `properties`. `None` if it is unknown or does not fit the underlying `kind`.
+    /// The logical type in a type's `properties`. `None` if it is unknown or does not fit the
+    /// underlying `kind`.
     pub(super) fn from_properties(
         kind: &TypeKind,
         properties: &Map<String, Value>,
@@ -51,7 +53,8 @@ impl LogicalType {
         }
     }
 
-    /// Formats `number`, a count of this type's units, as an ISO 8601 date or time. `None` for a year beyond four digits, a time of day beyond 24 hours, or a type that is no date or time.
+    /// Formats `number`, a count of this type's units, as an ISO 8601 date or time. `None` for a
+    /// year beyond four digits, a time of day beyond 24 hours, or a type that is no date or time.
     pub(super) fn format_time(self, number: i64) -> Option<String> {
         let nanos = i128::from(number) * i128::from(self.unit_nanos());
         let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).ok()?;
@@ -72,7 +75,9 @@ impl LogicalType {
         }
     }
 
-    /// Parses an ISO 8601 date or time into a count of this type's units since the Unix epoch. `None` if the text is invalid, is finer than the unit, or has a part that the type lacks, such as a zone.
+    /// Parses an ISO 8601 date or time into a count of this type's units since the Unix epoch.
+    /// `None` if the text is invalid, is finer than the unit, or has a part that the type lacks,
+    /// such as a zone.
     pub(super) fn parse_time(self, text: &str) -> Option<i64> {
         let (civil, offset) = if let LogicalType::Time(_) = self {
             let is_time_only = text
@@ -161,7 +166,8 @@ impl Decimal {
         (is_valid && fits_size).then_some(Decimal { precision, scale })
     }
 
-    /// Formats an unscaled big-endian number in two's complement as decimal text. `None` if it has more bytes than any supported precision allows.
+    /// Formats an unscaled big-endian number in two's complement as decimal text. `None` if it has
+    /// more bytes than any supported precision allows.
     pub(super) fn format(self, bytes: &[u8]) -> Option<String> {
         let mut rest = Some(trim_sign_bytes(bytes))
             // Two digits always fit into a byte, so no valid value is longer.
@@ -195,7 +201,8 @@ impl Decimal {
         })
     }
 
-    /// Parses a text such as `-12.5` or `1e3` into the shortest unscaled big-endian number in two's complement. `None` if it is no number, or exceeds the precision or the scale.
+    /// Parses a text such as `-12.5` or `1e3` into the shortest unscaled big-endian number in two's
+    /// complement. `None` if it is no number, or exceeds the precision or the scale.
     pub(super) fn parse(self, text: &str) -> Option<Vec<u8>> {
         let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
@@ -207,7 +214,8 @@ impl Decimal {
 
         let digits = all_digits.trim_matches('0');
         let trailing_zeros = all_digits.len() - all_digits.trim_end_matches('0').len();
-        // The unscaled number is `digits` followed by `zeros` zeros. A negative count means more decimal places than the scale allows.
+        // The unscaled number is `digits` followed by `zeros` zeros. A negative count means more
+        // decimal places than the scale allows.
         let shift =
             (self.scale + trailing_zeros).checked_add_signed(exponent.parse::<i16>().ok()?.into());
         let zeros = if digits.is_empty() {

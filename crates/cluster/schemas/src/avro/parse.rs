@@ -1,6 +1,7 @@
 //! From text to [`TypeSet`], with the rules of Java's parser.
 //!
-//! A name becomes known where its definition ends. An earlier use is a [`TypeKind::ForwardRef`] until the document ends.
+//! A name becomes known where its definition ends. An earlier use is a [`TypeKind::ForwardRef`]
+//! until the document ends.
 
 use std::collections::{HashMap, HashSet};
 
@@ -44,7 +45,8 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    /// Parses one Avro schema text, and returns its root type. It resolves forward references, and then checks unions and defaults. Later texts can use its named types.
+    /// Parses one Avro schema text, and returns its root type. It resolves forward references, and
+    /// then checks unions and defaults. Later texts can use its named types.
     pub(super) fn parse_document(&mut self, text: &str) -> Result<TypeId, String> {
         let first_new_type = self.types.len();
         let root = self.parse_type(&values::parse(&comments::blank_comments(text))?, "")?;
@@ -112,7 +114,8 @@ impl Parser {
         }
     }
 
-    /// Resolves a type's name: to a primitive, to a type that is defined already, or else to a forward reference.
+    /// Resolves a type's name: to a primitive, to a type that is defined already, or else to a
+    /// forward reference.
     fn resolve_type_name(&mut self, name: &str, namespace: &str) -> Result<TypeId, String> {
         if let Some(kind) = TypeKind::primitive_from_name(name) {
             return Ok(self.types.push(Type::plain(kind)));
@@ -130,7 +133,8 @@ impl Parser {
         }
     }
 
-    /// Prefixes `name` with the namespace unless it has one, and counts it towards the limit on names.
+    /// Prefixes `name` with the namespace unless it has one, and counts it towards the limit on
+    /// names.
     fn qualify_name(&mut self, name: &str, namespace: &str) -> Result<String, String> {
         self.names_bytes += name.len() + namespace.len();
         if self.names_bytes > NAMES_BYTES_MAX {
@@ -146,7 +150,8 @@ impl Parser {
         })
     }
 
-    /// Parses the name or an alias of an Avro type into a full name. `namespace` applies unless the name has a dot.
+    /// Parses the name or an alias of an Avro type into a full name. `namespace` applies unless the
+    /// name has a dot.
     fn parse_name(&mut self, declared_name: &str, namespace: &str) -> Result<Name, String> {
         let full_name = self.qualify_name(declared_name, namespace)?;
         let name = Name(match full_name.rsplit_once('.') {
@@ -219,7 +224,8 @@ impl Parser {
         if is_named { self.define(id) } else { Ok(id) }
     }
 
-    /// Reads the name, the doc and the aliases of a record, an enum or a fixed type. `type_name` says which of them it is.
+    /// Reads the name, the doc and the aliases of a record, an enum or a fixed type. `type_name`
+    /// says which of them it is.
     fn parse_type_name(
         &mut self,
         object: &Object,
@@ -250,7 +256,8 @@ impl Parser {
         })
     }
 
-    /// Registers the name of the type `id`, and returns the id of its first definition. A second definition must equal the first.
+    /// Registers the name of the type `id`, and returns the id of its first definition. A second
+    /// definition must equal the first.
     fn define(&mut self, id: TypeId) -> Result<TypeId, String> {
         let name = self.types.get(id).full_name();
         let first = *self.ids_by_name.entry(name.to_owned()).or_insert(id);
@@ -269,7 +276,8 @@ impl Parser {
         let missing_error = |what| format!("the record {} needs {what}", excerpt(&name.0));
         let list = object.get("fields").and_then(Value::as_array);
         let mut fields = Vec::new();
-        // Types are numbered in the order of parsing, so those defined inside this record start here.
+        // Types are numbered in the order of parsing, so those defined inside this record start
+        // here.
         let first_nested_type = TypeId(self.types.len());
         for json in list.ok_or_else(|| missing_error("an array \"fields\""))? {
             let named_field = json
@@ -300,7 +308,8 @@ impl Parser {
         })))
     }
 
-    /// Parses one field of an Avro record, and checks that its default fits its type. `namespace` is the record's.
+    /// Parses one field of an Avro record, and checks that its default fits its type. `namespace`
+    /// is the record's.
     fn parse_field(
         &mut self,
         object: &Object,
@@ -383,7 +392,8 @@ fn parse_fixed(object: &Object) -> Result<TypeKind, String> {
         .ok_or_else(|| format!("it needs a \"size\" from 0 to {FIXED_BYTES_MAX}"))
 }
 
-/// Whether two definitions of one Avro type are equal as Java compares them, which leaves out docs and aliases. Nested named types must be the very same type.
+/// Whether two definitions of one Avro type are equal as Java compares them, which leaves out docs
+/// and aliases. Nested named types must be the very same type.
 fn has_same_body(types: &Types, one: TypeId, other: TypeId) -> bool {
     let is_same_type = |a: TypeId, b: TypeId| {
         a == b || (types.get(a).named.is_none() && has_same_body(types, a, b))
@@ -417,7 +427,8 @@ fn has_same_body(types: &Types, one: TypeId, other: TypeId) -> bool {
         }
 }
 
-/// Fails unless `word` is a valid Avro name. Like Java, it allows the letters of all scripts in Unicode's basic plane.
+/// Fails unless `word` is a valid Avro name. Like Java, it allows the letters of all scripts in
+/// Unicode's basic plane.
 fn check_identifier(word: &str) -> Result<(), String> {
     let is_allowed = |c: char| c == '_' || (c.is_alphanumeric() && c.len_utf16() == 1);
     if word.starts_with(|first: char| !first.is_numeric()) && word.chars().all(is_allowed) {

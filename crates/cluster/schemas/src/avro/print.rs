@@ -1,4 +1,5 @@
-//! A schema as Java prints it: each type is defined at its first use, and imported types only have their names.
+//! A schema as Java prints it: each type is defined at its first use, and imported types only have
+//! their names.
 
 use std::collections::HashSet;
 
@@ -9,7 +10,8 @@ use super::types::{Field, Name, TypeId, TypeKind, Types};
 use crate::limits::DEPTH_MAX;
 use crate::values::{is_within_depth, too_deep_message};
 
-/// Prints the type `root` as JSON. The types before position `first_local_type` are imported, so only their names appear.
+/// Prints the type `root` as JSON. The types before position `first_local_type` are imported, so
+/// only their names appear.
 pub(super) fn print(types: &Types, root: TypeId, first_local_type: usize) -> Result<Value, String> {
     let printed = Printer {
         types,
@@ -31,7 +33,8 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// Prints one Avro type as JSON, inside the enclosing `namespace`. A named type is defined at its first use, and only named afterwards. An imported type is only named.
+    /// Prints one Avro type as JSON, inside the enclosing `namespace`. A named type is defined at
+    /// its first use, and only named afterwards. An imported type is only named.
     fn print_type(&mut self, id: TypeId, namespace: &str, depth: usize) -> Result<Value, String> {
         if depth > DEPTH_MAX {
             return Err(too_deep_message());
@@ -101,7 +104,8 @@ impl Printer<'_> {
             .iter()
             .for_each(|(key, value)| put(key, value.clone()));
         if let Some(named) = ty.named.as_ref().filter(|named| !named.aliases.is_empty()) {
-            // Java drops the dot of an alias without a namespace, which then parses to another name.
+            // Java drops the dot of an alias without a namespace, which then parses to another
+            // name.
             let alias = |name: &Name| match name.namespace() {
                 "" if !type_namespace.is_empty() => format!(".{}", name.0),
                 _ => relative_name(name, type_namespace).to_owned(),
@@ -111,7 +115,8 @@ impl Printer<'_> {
         Ok(Value::Object(out))
     }
 
-    /// Prints a record's field as JSON: Avro's own attributes in Java's order, and then the custom properties.
+    /// Prints a record's field as JSON: Avro's own attributes in Java's order, and then the custom
+    /// properties.
     fn print_field(
         &mut self,
         field: &Field,
@@ -160,7 +165,8 @@ pub(super) fn normalize(schema: &mut Value) {
     }
 }
 
-/// Normalizes a printed Avro type or field, recursively. The `reserved` keys come first in their order, and then the custom properties by name.
+/// Normalizes a printed Avro type or field, recursively. The `reserved` keys come first in their
+/// order, and then the custom properties by name.
 fn normalize_object(json: &mut Value, reserved: &[&str]) {
     let Value::Object(object) = json else { return };
     let rank = |key: &str| {

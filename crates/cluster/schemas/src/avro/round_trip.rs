@@ -20,7 +20,8 @@ impl Rng {
         all[usize::try_from(self.next() % all.len() as u64).unwrap()]
     }
 
-    /// A random Avro schema of at most `depth` levels. It uses few field names, so that union branches look alike.
+    /// A random Avro schema of at most `depth` levels. It uses few field names, so that union
+    /// branches look alike.
     fn random_schema(&mut self, depth: u32, type_count: &mut u32) -> Value {
         let logical = |kind: &str, name: &str| json!({"type": kind, "logicalType": name});
         *type_count += 1;

@@ -13,7 +13,8 @@ use crate::table::{Cell, Column, ColumnType};
 const PRECISION_MAX: u8 = 38;
 
 impl Table {
-    /// The table for a schema: a column for each field of a top-level record, or else the one column `value`.
+    /// The table for a schema: a column for each field of a top-level record, or else the one
+    /// column `value`.
     pub(super) fn for_schema(types: &Types, root: TypeId) -> Table {
         let column = |name: &str, id| Column {
             name: name.to_owned(),
@@ -39,7 +40,8 @@ impl Table {
         !self.fields.is_empty()
     }
 
-    /// Decodes one value into a table row: a cell for each field of a record, or else a cell for the whole value.
+    /// Decodes one value into a table row: a cell for each field of a record, or else a cell for
+    /// the whole value.
     pub(super) fn decode_row(
         &self,
         root: TypeId,
@@ -83,7 +85,8 @@ fn without_null(types: &Types, id: TypeId) -> &Type {
     }
 }
 
-/// The type of the table column for an Avro type. A nullable type counts as its other branch, and nested values become JSON.
+/// The type of the table column for an Avro type. A nullable type counts as its other branch, and
+/// nested values become JSON.
 fn column_type(types: &Types, id: TypeId) -> ColumnType {
     let ty = without_null(types, id);
     match (ty.logical, &ty.kind) {

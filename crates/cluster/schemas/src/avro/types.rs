@@ -1,4 +1,5 @@
-//! A parsed Avro schema: a list of types that refer to each other by position, so recursion needs no pointers.
+//! A parsed Avro schema: a list of types that refer to each other by position, so recursion needs
+//! no pointers.
 
 use std::collections::HashMap;
 
@@ -99,7 +100,8 @@ impl Types {
         &self.get(id).kind
     }
 
-    /// In the types from position `first` on, replaces each reference to a key of `targets` with its value.
+    /// In the types from position `first` on, replaces each reference to a key of `targets` with
+    /// its value.
     pub(super) fn replace_references(&mut self, first: usize, targets: &HashMap<TypeId, TypeId>) {
         let redirect = |id: &mut TypeId| *id = targets.get(id).copied().unwrap_or(*id);
         for ty in self.0.iter_mut().skip(first) {

@@ -5,7 +5,8 @@ pub(super) fn split_fragment(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
 }
 
-/// Splits a URI into its scheme with the host, and its path. The first part is empty for a relative URI.
+/// Splits a URI into its scheme with the host, and its path. The first part is empty for a relative
+/// URI.
 fn origin_and_path(address: &str) -> (&str, &str) {
     let Some((scheme, rest)) = address
         .split_once(':')
@@ -24,7 +25,8 @@ fn origin_and_path(address: &str) -> (&str, &str) {
         .unwrap_or((address, ""))
 }
 
-/// Resolves the URI reference `address` against `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
+/// Resolves the URI reference `address` against `base`, as in RFC 3986. Neither has a fragment, and
+/// the base can be relative.
 pub(super) fn resolve_uri(base: &str, address: &str) -> String {
     if !origin_and_path(address).0.is_empty() {
         return address.to_owned();

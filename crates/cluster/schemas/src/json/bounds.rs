@@ -8,7 +8,10 @@ use crate::values::excerpt;
 
 pub(super) const FIX_WIDEN_READER: &str = "Let the reader accept at least what the writer allows";
 
-/// Compares the JSON Schema keywords `type`, the bounds, `multipleOf`, `pattern` and `uniqueItems`, and adds an incompatibility wherever the reader is stricter. `writer_types` is the bit set of JSON types that the writer can produce. A keyword counts only if both sides allow the type that it applies to.
+/// Compares the JSON Schema keywords `type`, the bounds, `multipleOf`, `pattern` and `uniqueItems`,
+/// and adds an incompatibility wherever the reader is stricter. `writer_types` is the bit set of
+/// JSON types that the writer can produce. A keyword counts only if both sides allow the type that
+/// it applies to.
 pub(super) fn compare_constraints(
     writer_types: TypeSet,
     reader: &Constraints,

@@ -1,7 +1,8 @@
-//! Whether a reader accepts all that a writer writes: references, combinations, enums and the rarer keywords.
+//! Whether a reader accepts all that a writer writes: references, combinations, enums and the rarer
+//! keywords.
 //!
-//! A pair of schemas counts as compatible while it is being compared, which ends recursion. If it then turns out incompatible, the
-//! verdicts that may depend on it are discarded.
+//! A pair of schemas counts as compatible while it is being compared, which ends recursion. If it
+//! then turns out incompatible, the verdicts that may depend on it are discarded.
 
 #[cfg(test)]
 mod tests;
@@ -122,7 +123,8 @@ pub(super) struct Comparison<'a> {
     assumed_compatible: Vec<CacheKey>,
 }
 
-/// Lists why the JSON Schema `reader` rejects values that `writer` allows. Empty if they are compatible.
+/// Lists why the JSON Schema `reader` rejects values that `writer` allows. Empty if they are
+/// compatible.
 pub(super) fn find_incompatibilities<'a>(
     reader: NodeRef<'a>,
     writer: NodeRef<'a>,
@@ -155,9 +157,11 @@ impl<'a> Comparison<'a> {
         Ok(self.compare(pair)?.is_empty())
     }
 
-    /// Lists why the reader's JSON subschema in `pair` rejects values that the writer's allows. Empty if they are compatible.
+    /// Lists why the reader's JSON subschema in `pair` rejects values that the writer's allows.
+    /// Empty if they are compatible.
     ///
-    /// Results are cached. A pair counts as compatible while it is being compared, which ends the recursion of recursive schemas.
+    /// Results are cached. A pair counts as compatible while it is being compared, which ends the
+    /// recursion of recursive schemas.
     pub(super) fn compare(&mut self, pair: SchemaPair<'a>) -> Budgeted<Incompatibilities> {
         self.validator.budget.spend(1)?;
         let pair = SchemaPair {
@@ -188,7 +192,8 @@ impl<'a> Comparison<'a> {
         self.compare_by_kind(pair, &mut incompatibilities)?;
 
         if !incompatibilities.is_empty() {
-            // The results since then may rest on the assumption that this pair is compatible, so they are discarded.
+            // The results since then may rest on the assumption that this pair is compatible, so
+            // they are discarded.
             self.assumed_compatible
                 .drain(earlier_assumptions..)
                 .for_each(|key| _ = self.cache.remove(&key));
@@ -198,9 +203,11 @@ impl<'a> Comparison<'a> {
         Ok(incompatibilities)
     }
 
-    /// Compares a reader's and a writer's JSON subschema, with the method that suits their keywords.
+    /// Compares a reader's and a writer's JSON subschema, with the method that suits their
+    /// keywords.
     ///
-    /// The order of the cases matters. The first three split a schema into members that must all pass. Only then come the cases in which one passing member is enough.
+    /// The order of the cases matters. The first three split a schema into members that must all
+    /// pass. Only then come the cases in which one passing member is enough.
     fn compare_by_kind(
         &mut self,
         pair: SchemaPair<'a>,
@@ -252,7 +259,8 @@ impl<'a> Comparison<'a> {
         for &part in parts {
             incompatibilities.add_nested("", self.compare(pair.with_reader(part))?);
         }
-        // If a part failed and the reader has more parts than the writer, also report that as the likely cause.
+        // If a part failed and the reader has more parts than the writer, also report that as the
+        // likely cause.
         if matches!(pair.writer.kind(), NodeKind::AllOf(writer_parts) if writer_parts.len() < parts.len())
             && !incompatibilities.is_empty()
         {
@@ -262,9 +270,11 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares a writer's JSON Schema `allOf` with the reader. The writer's values meet all `parts`, so it is enough that the reader accepts one part.
+    /// Compares a writer's JSON Schema `allOf` with the reader. The writer's values meet all
+    /// `parts`, so it is enough that the reader accepts one part.
     ///
-    /// If it accepts none, this reports the incompatibilities of the closest part. A part with the same keyword as the reader is closest, and then the one with the fewest incompatibilities.
+    /// If it accepts none, this reports the incompatibilities of the closest part. A part with the
+    /// same keyword as the reader is closest, and then the one with the fewest incompatibilities.
     fn compare_writer_all_of(
         &mut self,
         pair: SchemaPair<'a>,
@@ -301,7 +311,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares a writer with `anyOf`, or `oneOf` if `is_exclusive`: the reader must accept each of its `branches`.
+    /// Compares a writer with `anyOf`, or `oneOf` if `is_exclusive`: the reader must accept each of
+    /// its `branches`.
     fn compare_writer_union(
         &mut self,
         pair: SchemaPair<'a>,
@@ -356,8 +367,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares a reader with `anyOf` or `oneOf`: each JSON type of the writer must be accepted by one of the `branches`. Different
-    /// types may use different branches.
+    /// Compares a reader with `anyOf` or `oneOf`: each JSON type of the writer must be accepted by
+    /// one of the `branches`. Different types may use different branches.
     fn compare_reader_union(
         &mut self,
         pair: SchemaPair<'a>,
@@ -469,8 +480,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Compares a reader with a rarer keyword, such as `not`, `if` or `contains`. The writer needs the same keyword, and mostly with
-    /// the same subschema.
+    /// Compares a reader with a rarer keyword, such as `not`, `if` or `contains`. The writer needs
+    /// the same keyword, and mostly with the same subschema.
     fn compare_other_keyword(
         &mut self,
         pair: SchemaPair<'a>,
@@ -479,7 +490,8 @@ impl<'a> Comparison<'a> {
         let (rule, keyword) = match (pair.reader.kind(), pair.writer.kind()) {
             (NodeKind::Not(reader), NodeKind::Not(writer)) => {
                 let inner = pair.child(*reader, *writer);
-                // Under `not`, the roles swap: the writer must exclude all that the reader excludes.
+                // Under `not`, the roles swap: the writer must exclude all that the reader
+                // excludes.
                 if !self.is_compatible(SchemaPair {
                     reader: inner.writer,
                     writer: inner.reader,

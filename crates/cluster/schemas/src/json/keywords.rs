@@ -70,7 +70,8 @@ fn enum_node(values: &[Value]) -> NodeKind {
     )
 }
 
-/// Reads the JSON Schema keywords that hold no subschema, such as `type`, the bounds and `required`. Also checks that annotations such as `title` are strings.
+/// Reads the JSON Schema keywords that hold no subschema, such as `type`, the bounds and
+/// `required`. Also checks that annotations such as `title` are strings.
 fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
     let positive = |value: &Value| {
         if value.as_f64() > Some(0.0) {
@@ -96,7 +97,8 @@ fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
 
     for (index, bound) in BOUNDS.iter().enumerate() {
         checks.bounds[index] = match map.get(bound.keyword) {
-            // In draft 4, `exclusiveMaximum: true` makes `maximum` exclusive. The inclusive bound is two entries earlier in `BOUNDS`.
+            // In draft 4, `exclusiveMaximum: true` makes `maximum` exclusive. The inclusive bound
+            // is two entries earlier in `BOUNDS`.
             Some(Value::Bool(true)) if bound.is_exclusive() => checks.bounds[index - 2].take(),
             Some(Value::Bool(false)) if bound.is_exclusive() => None,
             _ if bound.types == NUMBER => read_keyword(map, bound.keyword, expect_number)?,
@@ -118,7 +120,8 @@ fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
 }
 
 impl<'a> Parser<'a> {
-    /// Parses all keywords of one JSON subschema into a node. Several kinds of keywords become an `allOf` of their nodes.
+    /// Parses all keywords of one JSON subschema into a node. Several kinds of keywords become an
+    /// `allOf` of their nodes.
     pub(super) fn parse_keywords(
         &mut self,
         map: &'a Object,
@@ -170,7 +173,8 @@ impl<'a> Parser<'a> {
         if parts.iter().all(|part| matches!(part, NodeKind::Enum(_)))
             && type_keywords.dependent_schemas.is_empty()
         {
-            // Nothing else evaluates a property or an item, so these keywords mean the additional ones.
+            // Nothing else evaluates a property or an item, so these keywords mean the additional
+            // ones.
             if !map.contains_key("additionalProperties") {
                 type_keywords.additional_properties = properties;
             }
@@ -258,7 +262,8 @@ impl<'a> Parser<'a> {
                 }
 
                 let id = self.parse_schema(value, scope).map_err(locate)?;
-                // `dependentSchemas` and `dependencies` can name the same property, and then both schemas apply.
+                // `dependentSchemas` and `dependencies` can name the same property, and then both
+                // schemas apply.
                 let combined = type_keywords
                     .dependent_schemas
                     .get(name)
@@ -271,7 +276,9 @@ impl<'a> Parser<'a> {
         Ok(type_keywords)
     }
 
-    /// Parses the JSON Schema keywords that become separate nodes of the schema graph: `enum`, `const`, `allOf`, `anyOf`, `oneOf`, `not`, `if`, `contains` and `propertyNames`. `scope` has the base URI and the draft.
+    /// Parses the JSON Schema keywords that become separate nodes of the schema graph: `enum`,
+    /// `const`, `allOf`, `anyOf`, `oneOf`, `not`, `if`, `contains` and `propertyNames`. `scope` has
+    /// the base URI and the draft.
     fn parse_applicators(
         &mut self,
         map: &'a Object,

@@ -1,7 +1,7 @@
 //! A parsed schema as a graph without annotations.
 //!
-//! A subschema with several kinds of keywords becomes an `All` of one node for each kind. Every cycle in the graph
-//! passes through a property or an item.
+//! A subschema with several kinds of keywords becomes an `All` of one node for each kind. Every
+//! cycle in the graph passes through a property or an item.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,8 @@ pub(super) struct TypeKeywords {
     pub(super) prefix_items: Vec<NodeId>,
     /// The items after the prefix.
     pub(super) items: NodeId,
-    /// The types whose parts all count as evaluated. For this, a written `true` differs from an absent keyword.
+    /// The types whose parts all count as evaluated. For this, a written `true` differs from an
+    /// absent keyword.
     pub(super) fully_evaluated_types: TypeSet,
 }
 
@@ -141,7 +142,8 @@ impl Node {
 }
 
 impl NodeKind {
-    /// The cost of reading this node's own keywords, in steps of the work budget that limits a schema comparison.
+    /// The cost of reading this node's own keywords, in steps of the work budget that limits a
+    /// schema comparison.
     fn cost(&self) -> usize {
         let steps = |text: &String| 1 + text.len() / BYTES_PER_STEP;
         match self {
@@ -171,7 +173,8 @@ impl NodeKind {
         }
     }
 
-    /// The subschemas that apply to the same value as this node, and not to one of its properties or items.
+    /// The subschemas that apply to the same value as this node, and not to one of its properties
+    /// or items.
     fn in_place_subschemas(&self) -> Vec<NodeId> {
         match self {
             NodeKind::Ref(id) | NodeKind::Not(id) | NodeKind::Unevaluated { inner: id, .. } => {
@@ -198,7 +201,9 @@ impl Nodes {
         }
     }
 
-    /// Computes the accepted JSON types, the cost and the `$ref` target of each node. It goes in topological order, so that each node comes after the subschemas that apply to the same value. Fails if those form a cycle.
+    /// Computes the accepted JSON types, the cost and the `$ref` target of each node. It goes in
+    /// topological order, so that each node comes after the subschemas that apply to the same
+    /// value. Fails if those form a cycle.
     pub(super) fn resolve(&mut self) -> Result<(), String> {
         let mut parents = vec![Vec::new(); self.0.len()];
         let mut unresolved_counts = Vec::new();
@@ -231,7 +236,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// The bit set of JSON types that a node of this kind can accept. The types of its subschemas must be computed already.
+    /// The bit set of JSON types that a node of this kind can accept. The types of its subschemas
+    /// must be computed already.
     fn accepted_types(&self, kind: &NodeKind) -> TypeSet {
         let types_of = |id: &NodeId| self.0[*id].types;
         match kind {

@@ -40,7 +40,8 @@ const fn lower_bound(keyword: &'static str, types: TypeSet, rules: [&'static str
     }
 }
 
-/// All keywords that bound a number or a size. The exclusive form of a bound is two entries after it.
+/// All keywords that bound a number or a size. The exclusive form of a bound is two entries after
+/// it.
 pub(super) const BOUNDS: [Bound; 10] = [
     upper_bound("maximum", NUMBER, ["MAXIMUM_ADDED", "MAXIMUM_DECREASED"]),
     lower_bound("minimum", NUMBER, ["MINIMUM_ADDED", "MINIMUM_INCREASED"]),
@@ -130,7 +131,8 @@ fn decimal_parts(number: &Number) -> Option<(u128, i32)> {
     ))
 }
 
-/// Whether `number` is a multiple of `step`. It works on decimal digits, because as floats 0.3 is no multiple of 0.1.
+/// Whether `number` is a multiple of `step`. It works on decimal digits, because as floats 0.3 is
+/// no multiple of 0.1.
 pub(super) fn is_multiple(number: &Number, step: &Number) -> bool {
     let (Some((digits, power)), Some((step_digits @ 1.., step_power))) =
         (decimal_parts(number), decimal_parts(step))
@@ -138,7 +140,8 @@ pub(super) fn is_multiple(number: &Number, step: &Number) -> bool {
         return false;
     };
     if power >= step_power {
-        // `step_digits` has at most 64 bits, so more than 64 factors of ten cannot change whether it divides the number.
+        // `step_digits` has at most 64 bits, so more than 64 factors of ten cannot change whether
+        // it divides the number.
         return (step_power..power)
             .take(64)
             .fold(digits % step_digits, |rest, _| rest * 10 % step_digits)
@@ -153,7 +156,8 @@ pub(super) fn is_multiple(number: &Number, step: &Number) -> bool {
 
 /// A text that is equal for equal values. The order of keys does not count, and `1.0` is `1`.
 pub(super) fn canonical_text(value: &Value) -> String {
-    /// Normalizes a value in place, so that equal values have equal text: sorts the keys of objects, and turns `1.0` into `1`.
+    /// Normalizes a value in place, so that equal values have equal text: sorts the keys of
+    /// objects, and turns `1.0` into `1`.
     fn normalize(value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(normalize),

@@ -46,7 +46,8 @@ pub(super) struct Parser<'a> {
     uri_bytes: usize,
 }
 
-/// Parses a JSON Schema with its imports into a graph of nodes. Returns the nodes, the root, and the dynamic anchors that share a name. The error is a clause in lower case.
+/// Parses a JSON Schema with its imports into a graph of nodes. Returns the nodes, the root, and
+/// the dynamic anchors that share a name. The error is a clause in lower case.
 pub(super) fn parse(
     document: &Value,
     imports: &[Import],
@@ -109,7 +110,8 @@ impl<'a> Parser<'a> {
         id
     }
 
-    /// Parses the JSON Schema document `root`, and registers it under the URI `name` so that a `$ref` can find it. A document without `$schema` is draft 7.
+    /// Parses the JSON Schema document `root`, and registers it under the URI `name` so that a
+    /// `$ref` can find it. A document without `$schema` is draft 7.
     fn parse_document(
         &mut self,
         name: &'a str,
@@ -126,7 +128,8 @@ impl<'a> Parser<'a> {
         self.parse_schema(root, &scope)
     }
 
-    /// Parses a subschema into a node, or returns the node that it has already. The depth of the JSON bounds this recursion.
+    /// Parses a subschema into a node, or returns the node that it has already. The depth of the
+    /// JSON bounds this recursion.
     pub(super) fn parse_schema(
         &mut self,
         value: &'a Value,
@@ -163,7 +166,8 @@ impl<'a> Parser<'a> {
         Ok(id)
     }
 
-    /// Records the subschema's `$id` and anchors as targets for references. Returns the scope, with base URI and draft, in which its keywords are read.
+    /// Records the subschema's `$id` and anchors as targets for references. Returns the scope, with
+    /// base URI and draft, in which its keywords are read.
     fn enter_scope(
         &mut self,
         id: NodeId,
@@ -188,7 +192,8 @@ impl<'a> Parser<'a> {
                 .unwrap_or_default(),
         );
 
-        // Up to draft 7, `$ref` hides the `$id` beside it. A whole document keeps its `$id`, because others may refer to it by that.
+        // Up to draft 7, `$ref` hides the `$id` beside it. A whole document keeps its `$id`,
+        // because others may refer to it by that.
         let is_hidden =
             scope.draft < Draft::Later && map.contains_key("$ref") && !ptr::eq(value, outer.root);
         if !address.is_empty() && !is_hidden {
@@ -221,7 +226,8 @@ impl<'a> Parser<'a> {
         Ok(scope)
     }
 
-    /// Resolves `address` against the scope's base URI, and counts both towards the limit on the size of all URIs in a schema.
+    /// Resolves `address` against the scope's base URI, and counts both towards the limit on the
+    /// size of all URIs in a schema.
     fn resolve_in_scope(
         &mut self,
         scope: &Scope<'a>,

@@ -1,6 +1,7 @@
 //! JSON payloads as rows. A payload must fit the columns' types, and nothing else of the schema.
 //!
-//! A column of doubles has the nearest one. All other cells have every digit, for which they may need the payload's text.
+//! A column of doubles has the nearest one. All other cells have every digit, for which they may
+//! need the payload's text.
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -23,8 +24,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// The table for a schema: a column for each declared property, and one for all others if the object is open. Any other schema has
-    /// the one column `value`.
+    /// The table for a schema: a column for each declared property, and one for all others if the
+    /// object is open. Any other schema has the one column `value`.
     pub(super) fn for_schema(root: NodeRef<'_>) -> Table {
         let column = |name: &str, types| Column {
             name: name.to_owned(),
@@ -46,7 +47,8 @@ impl Table {
             .zip(0..)
             .collect();
         if is_open {
-            // The last column collects the undeclared properties. Its name must differ from all declared ones.
+            // The last column collects the undeclared properties. Its name must differ from all
+            // declared ones.
             let mut name = "other_properties".to_owned();
             while column_indexes.contains_key(&name) {
                 name.push('_');
@@ -59,7 +61,9 @@ impl Table {
         }
     }
 
-    /// Converts a JSON payload into one cell for each column. Undeclared properties go into the last column as a JSON object, or are an error if the schema is closed. `text` is the JSON that `value` was parsed from, which has all digits of its numbers.
+    /// Converts a JSON payload into one cell for each column. Undeclared properties go into the
+    /// last column as a JSON object, or are an error if the schema is closed. `text` is the JSON
+    /// that `value` was parsed from, which has all digits of its numbers.
     pub(super) fn to_row(&self, value: Value, text: &str) -> Result<Vec<Cell>, ValidationError> {
         if let (true, [only]) = (self.column_indexes.is_empty(), self.columns.as_slice()) {
             return Ok(vec![to_cell(only.kind, value, || text)?]);
@@ -94,7 +98,8 @@ impl Table {
             }
         }
 
-        // The column for undeclared properties comes after the declared ones. A closed schema has none.
+        // The column for undeclared properties comes after the declared ones. A closed schema has
+        // none.
         match (&first_undeclared, cells.get_mut(self.column_indexes.len())) {
             (None, _) => {}
             (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", undeclared.join(","))),
@@ -108,7 +113,8 @@ impl Table {
     }
 }
 
-/// The properties that every object of the schema declares, each with its bit set of JSON types, and whether an object can have other properties.
+/// The properties that every object of the schema declares, each with its bit set of JSON types,
+/// and whether an object can have other properties.
 fn declared_properties(root: NodeRef<'_>) -> (Vec<(&str, TypeSet)>, bool) {
     let mut declared = Vec::new();
     let mut indexes = HashMap::new();
@@ -165,7 +171,8 @@ fn column_type(types: TypeSet) -> ColumnType {
     }
 }
 
-/// Converts a value into a cell of the type `kind`. `text` returns the value's original JSON, which has all its digits.
+/// Converts a value into a cell of the type `kind`. `text` returns the value's original JSON, which
+/// has all its digits.
 fn to_cell<'a>(
     kind: ColumnType,
     value: Value,
@@ -202,7 +209,8 @@ fn to_cell<'a>(
     }
 }
 
-/// Prints a value as JSON. If that would change the spelling of a number, it uses the original JSON that `text` returns.
+/// Prints a value as JSON. If that would change the spelling of a number, it uses the original JSON
+/// that `text` returns.
 fn to_json_text<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
     fn has_double(value: &Value) -> bool {
         match value {

@@ -1,7 +1,7 @@
 //! The compatibility rules for objects and arrays.
 //!
-//! One rule lets a reader reject a value of the writer, as in Confluent's registry: a newly required property passes
-//! if it has a default.
+//! One rule lets a reader reject a value of the writer, as in Confluent's registry: a newly
+//! required property passes if it has a default.
 
 use super::bounds::{FIX_WIDEN_READER, compare_constraints};
 use super::compare::{Budgeted, Comparison, Incompatibilities, SchemaPair};
@@ -80,7 +80,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Checks a property that only the reader declares: its schema must accept whatever the writer allows under that name.
+    /// Checks a property that only the reader declares: its schema must accept whatever the writer
+    /// allows under that name.
     fn check_added_property(
         &mut self,
         pair: SchemaPair<'a>,
@@ -114,7 +115,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Checks a property that only the writer declares: the reader's patterns or `additionalProperties` must accept it.
+    /// Checks a property that only the writer declares: the reader's patterns or
+    /// `additionalProperties` must accept it.
     fn check_removed_property(
         &mut self,
         pair: SchemaPair<'a>,
@@ -153,9 +155,12 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// The subschemas of `object` that may apply to a property `name` that is not among its `properties`. They are those of the matching `patternProperties`, or else `additionalProperties`.
+    /// The subschemas of `object` that may apply to a property `name` that is not among its
+    /// `properties`. They are those of the matching `patternProperties`, or else
+    /// `additionalProperties`.
     ///
-    /// A pattern that cannot be evaluated may or may not match. So its subschema is included, but it does not rule out `additionalProperties`.
+    /// A pattern that cannot be evaluated may or may not match. So its subschema is included, but
+    /// it does not rule out `additionalProperties`.
     fn schemas_for_undeclared(
         &mut self,
         object: &'a TypeKeywords,
@@ -241,7 +246,8 @@ impl<'a> Comparison<'a> {
         )
     }
 
-    /// Checks an entry of `patternProperties` that only the reader has. Returns whether its `reader_schema` accepts every property of the writer that `pattern` may match.
+    /// Checks an entry of `patternProperties` that only the reader has. Returns whether its
+    /// `reader_schema` accepts every property of the writer that `pattern` may match.
     fn new_pattern_accepts_all(
         &mut self,
         pair: SchemaPair<'a>,
@@ -249,7 +255,8 @@ impl<'a> Comparison<'a> {
         reader_schema: NodeId,
         writer: &TypeKeywords,
     ) -> Budgeted<bool> {
-        // The names under the writer's own patterns and `additionalProperties` are unknown, so any of them may match.
+        // The names under the writer's own patterns and `additionalProperties` are unknown, so any
+        // of them may match.
         let mut writer_schemas = Vec::from_iter(
             writer
                 .pattern_properties
@@ -269,7 +276,9 @@ impl<'a> Comparison<'a> {
         Ok(is_compatible)
     }
 
-    /// Compares the schemas for additional properties or items, which `description` names in messages. It reports `removed_rule` if the reader allows none of them, and `narrowed_rule` if only the reader restricts them.
+    /// Compares the schemas for additional properties or items, which `description` names in
+    /// messages. It reports `removed_rule` if the reader allows none of them, and `narrowed_rule`
+    /// if only the reader restricts them.
     fn compare_additional(
         &mut self,
         pair: SchemaPair<'a>,
@@ -392,7 +401,8 @@ fn reader_rejects_all(pair: SchemaPair<'_>) -> bool {
     matches!(pair.reader.kind(), NodeKind::Never)
 }
 
-/// Adds an incompatibility for each property that only the reader requires, by `required` or by `dependentRequired`. As in Confluent's registry, a property with a default may become required.
+/// Adds an incompatibility for each property that only the reader requires, by `required` or by
+/// `dependentRequired`. As in Confluent's registry, a property with a default may become required.
 fn compare_required(
     pair: SchemaPair<'_>,
     reader: &TypeKeywords,

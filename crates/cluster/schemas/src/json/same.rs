@@ -19,7 +19,8 @@ pub(super) fn is_same(
         }
         let one_children = subschemas(one.kind());
         let other_children = subschemas(other.kind());
-        // Limit the work. The charge is an estimate for reading both nodes, remembering the pair and queueing its children.
+        // Limit the work. The charge is an estimate for reading both nodes, remembering the pair
+        // and queueing its children.
         budget.spend(
             one.cost() + other.cost() + 5 * (1 + one_children.len()) + other_children.len(),
         )?;

@@ -85,7 +85,9 @@ impl<'a> Validator<'a> {
         self.validate_node(node, value, &mut EvaluatedIndexes::new(), depth)
     }
 
-    /// Validates `value` against the JSON Schema `node`. Adds the indexes of the properties or items that it has evaluated to `evaluated`, which `unevaluatedProperties` and `unevaluatedItems` need.
+    /// Validates `value` against the JSON Schema `node`. Adds the indexes of the properties or
+    /// items that it has evaluated to `evaluated`, which `unevaluatedProperties` and
+    /// `unevaluatedItems` need.
     fn validate_node(
         &mut self,
         node: NodeRef<'a>,
@@ -180,9 +182,11 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Validates a value against a JSON subschema that it is allowed to fail, as under `not` or `anyOf`. Returns why the value is invalid, or `None` if it is valid.
+    /// Validates a value against a JSON subschema that it is allowed to fail, as under `not` or
+    /// `anyOf`. Returns why the value is invalid, or `None` if it is valid.
     ///
-    /// `evaluated` collects the indexes of the properties or items that were checked, for `unevaluatedProperties` and `unevaluatedItems`. A failed subschema adds none.
+    /// `evaluated` collects the indexes of the properties or items that were checked, for
+    /// `unevaluatedProperties` and `unevaluatedItems`. A failed subschema adds none.
     fn find_mismatch(
         &mut self,
         node: NodeRef<'a>,
@@ -203,7 +207,9 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Validates JSON Schema's `anyOf`, or `oneOf` if `is_exclusive`. It does not stop at the first match. Each matching branch adds the properties or items that it checked to `evaluated`, which `unevaluatedProperties` and `unevaluatedItems` need.
+    /// Validates JSON Schema's `anyOf`, or `oneOf` if `is_exclusive`. It does not stop at the first
+    /// match. Each matching branch adds the properties or items that it checked to `evaluated`,
+    /// which `unevaluatedProperties` and `unevaluatedItems` need.
     fn validate_union(
         &mut self,
         node: NodeRef<'a>,
@@ -321,7 +327,9 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates each property of `object`, whose entries are `map`, and then the schemas that depend on its properties. Adds the indexes of the properties that a subschema applied to to `evaluated`.
+    /// Validates each property of `object`, whose entries are `map`, and then the schemas that
+    /// depend on its properties. Adds the indexes of the properties that a subschema applied to to
+    /// `evaluated`.
     fn validate_object(
         &mut self,
         node: NodeRef<'a>,
@@ -352,7 +360,8 @@ impl<'a> Validator<'a> {
                 .map_err(locate);
             }
 
-            // An absent `additionalProperties` evaluates nothing. An explicit `true` does, which `fully_evaluated_types` records.
+            // An absent `additionalProperties` evaluates nothing. An explicit `true` does, which
+            // `fully_evaluated_types` records.
             if subschemas.is_empty()
                 && (keywords.additional_properties != TRUE_SCHEMA
                     || keywords.fully_evaluated_types & OBJECT != 0)
@@ -374,7 +383,8 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates the items of an array against `prefixItems` and `items`. Adds the index of each checked item to `evaluated`, which `unevaluatedItems` needs.
+    /// Validates the items of an array against `prefixItems` and `items`. Adds the index of each
+    /// checked item to `evaluated`, which `unevaluatedItems` needs.
     fn validate_array(
         &mut self,
         node: NodeRef<'a>,
@@ -383,7 +393,8 @@ impl<'a> Validator<'a> {
         evaluated: &mut EvaluatedIndexes,
         depth: usize,
     ) -> ValidationResult {
-        // An absent `items` evaluates nothing after the prefix. An explicit `items: true` does, which `fully_evaluated_types` records.
+        // An absent `items` evaluates nothing after the prefix. An explicit `items: true` does,
+        // which `fully_evaluated_types` records.
         let evaluates_all_items =
             keywords.items != TRUE_SCHEMA || keywords.fully_evaluated_types & ARRAY != 0;
         for (index, item) in items
@@ -398,7 +409,8 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates JSON Schema's `contains`: between `min` and `max` items of an array must match `node`. Adds their indexes to `evaluated`, so that `unevaluatedItems` skips them.
+    /// Validates JSON Schema's `contains`: between `min` and `max` items of an array must match
+    /// `node`. Adds their indexes to `evaluated`, so that `unevaluatedItems` skips them.
     fn validate_contains(
         &mut self,
         node: NodeRef<'a>,
@@ -453,7 +465,8 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates `unevaluatedProperties` or `unevaluatedItems`: those whose index is not in `evaluated` must match `node`, and are then added to it.
+    /// Validates `unevaluatedProperties` or `unevaluatedItems`: those whose index is not in
+    /// `evaluated` must match `node`, and are then added to it.
     fn validate_unevaluated(
         &mut self,
         node: NodeRef<'a>,
@@ -500,7 +513,8 @@ impl<'a> Validator<'a> {
         Ok(text)
     }
 
-    /// Whether the regular expression `pattern` matches somewhere in `text`. A pattern that cannot be compiled leaves the validation without a verdict.
+    /// Whether the regular expression `pattern` matches somewhere in `text`. A pattern that cannot
+    /// be compiled leaves the validation without a verdict.
     fn is_match(&mut self, pattern: &'a str, text: &str) -> ValidationResult<bool> {
         self.patterns
             .is_match(pattern, text, self.budget)?

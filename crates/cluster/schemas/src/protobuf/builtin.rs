@@ -1,4 +1,5 @@
-//! The files that a schema can import without a reference, because Confluent's clients never register them.
+//! The files that a schema can import without a reference, because Confluent's clients never
+//! register them.
 
 use prost_reflect::MessageDescriptor;
 use prost_reflect::prost_types::FileDescriptorProto;
@@ -26,8 +27,8 @@ pub(super) enum WellKnownType {
     Value,
 }
 
-/// Finds out whether a message is a well-known type with its own JSON form. It checks the file too: no reference can replace these
-/// files, so the fields are the standard ones.
+/// Finds out whether a message is a well-known type with its own JSON form. It checks the file too:
+/// no reference can replace these files, so the fields are the standard ones.
 pub(super) fn well_known_type(message: &MessageDescriptor) -> Option<WellKnownType> {
     let name = message.full_name().strip_prefix("google.protobuf.")?;
     Some(
@@ -49,7 +50,8 @@ pub(super) fn well_known_type(message: &MessageDescriptor) -> Option<WellKnownTy
     )
 }
 
-/// The `.proto` text of a built-in file under `google/type/` or `confluent/`. `None` for any other name.
+/// The `.proto` text of a built-in file under `google/type/` or `confluent/`. `None` for any other
+/// name.
 pub(super) fn builtin_source(name: &str) -> Option<String> {
     let (package, body) = match name.strip_suffix(".proto")? {
         "confluent/meta" => ("confluent", CONFLUENT_META_PROTO),

@@ -1,7 +1,8 @@
 //! Checks a file's descriptor before `prost-reflect` links it.
 //!
-//! The library panics on some malformed descriptors, and several of its steps take the product of two counts. This pass
-//! rejects the first kind, and adds up the second. It also makes sure that every name can be printed as it is.
+//! The library panics on some malformed descriptors, and several of its steps take the product of
+//! two counts. This pass rejects the first kind, and adds up the second. It also makes sure that
+//! every name can be printed as it is.
 
 use std::collections::{HashMap, HashSet};
 
@@ -45,9 +46,12 @@ fn reject<T>(full_name: &str, problem: &str) -> Result<T, InvalidSchema> {
 }
 
 impl DescriptorChecker {
-    /// Checks a Protobuf file's descriptor for what would make `prost-reflect` panic or take too long, and adds to the estimated work of linking. Also rewrites defaults to the one spelling that all clients read.
+    /// Checks a Protobuf file's descriptor for what would make `prost-reflect` panic or take too
+    /// long, and adds to the estimated work of linking. Also rewrites defaults to the one spelling
+    /// that all clients read.
     ///
-    /// `encoded_bytes` is the size of a submitted descriptor. Its custom options are not visible in `file`.
+    /// `encoded_bytes` is the size of a submitted descriptor. Its custom options are not visible in
+    /// `file`.
     pub(super) fn check_file(
         &mut self,
         file: &mut FileDescriptorProto,
@@ -98,10 +102,12 @@ impl DescriptorChecker {
         self.spend(0)
     }
 
-    /// Adds `steps` to the estimated work that `prost-reflect` will need to link the schema. Fails if the total exceeds [`WORK_MAX`], so that a hostile schema cannot take too much CPU time.
+    /// Adds `steps` to the estimated work that `prost-reflect` will need to link the schema. Fails
+    /// if the total exceeds [`WORK_MAX`], so that a hostile schema cannot take too much CPU time.
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), InvalidSchema> {
         self.link_steps = self.link_steps.saturating_add(steps);
-        // The library also has nested loops. Each pair is the number of items, and the longest list that it searches for each item.
+        // The library also has nested loops. Each pair is the number of items, and the longest list
+        // that it searches for each item.
         let products = [
             (self.extension_count, self.ranges_max),
             (self.enum_default_count, self.enum_values_max),
@@ -123,7 +129,8 @@ impl DescriptorChecker {
         Ok(())
     }
 
-    /// Checks the syntax and length of a `name` declared in `scope`, and counts it towards the limits on declarations and on the work of linking. Returns the full name.
+    /// Checks the syntax and length of a `name` declared in `scope`, and counts it towards the
+    /// limits on declarations and on the work of linking. Returns the full name.
     fn check_declaration(&mut self, scope: &str, name: &str) -> Result<String, InvalidSchema> {
         let full_name = if scope.is_empty() {
             name.to_owned()
@@ -155,7 +162,8 @@ impl DescriptorChecker {
         Ok(full_name)
     }
 
-    /// Checks the length of each option's name, and adds the options' size and lookups to the estimated work of linking.
+    /// Checks the length of each option's name, and adds the options' size and lookups to the
+    /// estimated work of linking.
     fn check_options(
         &mut self,
         scope: &str,
@@ -168,14 +176,16 @@ impl DescriptorChecker {
                     &format!("an option's name has more than {OPTION_PARTS_MAX} parts"),
                 );
             }
-            // An estimate: each part of the name counts once, and so do every four bytes of a value in braces.
+            // An estimate: each part of the name counts once, and so do every four bytes of a value
+            // in braces.
             self.option_bytes += option.name.len() + option.aggregate_value().len() / 4;
             self.link_steps += option.name.len() * lookup_steps(scope);
         }
         Ok(())
     }
 
-    /// Checks a Protobuf message and all that is nested in it, and adds them to the estimated work of linking with `prost-reflect`. `depth` is 1 at the top of a file.
+    /// Checks a Protobuf message and all that is nested in it, and adds them to the estimated work
+    /// of linking with `prost-reflect`. `depth` is 1 at the top of a file.
     fn check_message(
         &mut self,
         scope: &str,
@@ -190,7 +200,8 @@ impl DescriptorChecker {
             );
         }
 
-        // The library would read options with this definition, and panic where it differs from its own.
+        // The library would read options with this definition, and panic where it differs from its
+        // own.
         if scope == "google.protobuf" && name.ends_with("Options") {
             return reject(
                 &name,
@@ -254,7 +265,8 @@ impl DescriptorChecker {
             .try_for_each(|nested| self.check_message(&name, nested, depth + 1))
     }
 
-    /// Checks a field's name and type, and rewrites its default to the spelling that all clients read.
+    /// Checks a field's name and type, and rewrites its default to the spelling that all clients
+    /// read.
     fn check_field(
         &mut self,
         scope: &str,
@@ -280,7 +292,8 @@ impl DescriptorChecker {
         }
 
         if field.default_value.is_some() {
-            // A field with a default and a named type is an enum. The library searches the enum's values for the default, which adds to the work of linking.
+            // A field with a default and a named type is an enum. The library searches the enum's
+            // values for the default, which adds to the work of linking.
             self.enum_default_count += usize::from(field.type_name.is_some());
             match canonical_default(field) {
                 Some(value) => field.default_value = Some(value),
@@ -290,7 +303,8 @@ impl DescriptorChecker {
         Ok(())
     }
 
-    /// Checks a Protobuf enum's values and reservations, and adds them to the estimated work of linking with `prost-reflect`.
+    /// Checks a Protobuf enum's values and reservations, and adds them to the estimated work of
+    /// linking with `prost-reflect`.
     fn check_enum(
         &mut self,
         scope: &str,
@@ -314,11 +328,14 @@ impl DescriptorChecker {
             let value_name = self.check_declaration(scope, value.name())?;
             check_options!(self, &value_name, value);
         }
-        // The library inserts each value into a sorted array, which is quadratic. Moving values is cheap, so 32 moves count as one step.
+        // The library inserts each value into a sorted array, which is quadratic. Moving values is
+        // cheap, so 32 moves count as one step.
         self.spend(values.len() * (values.len() / 32))
     }
 
-    /// Checks that the inclusive number `ranges` of the message or enum `full_name` are not empty and do not overlap. Also counts their cost: `prost-reflect` compares each of its fields or values with each range, and keeps an error for each hit.
+    /// Checks that the inclusive number `ranges` of the message or enum `full_name` are not empty
+    /// and do not overlap. Also counts their cost: `prost-reflect` compares each of its fields or
+    /// values with each range, and keeps an error for each hit.
     fn check_ranges(
         &mut self,
         full_name: &str,
@@ -342,7 +359,8 @@ impl DescriptorChecker {
     }
 }
 
-/// The estimated work of looking up a name in `scope`. The library builds and hashes one candidate for each enclosing scope.
+/// The estimated work of looking up a name in `scope`. The library builds and hashes one candidate
+/// for each enclosing scope.
 fn lookup_steps(scope: &str) -> usize {
     scope.split('.').count() * (16 + scope.len() / 4)
 }
@@ -367,7 +385,8 @@ fn check_reserved<'a>(
     }
 }
 
-/// Fails if two fields have the same JSON name. The library refuses that too, but its message names neither field.
+/// Fails if two fields have the same JSON name. The library refuses that too, but its message names
+/// neither field.
 fn check_json_names(full_name: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
     let mut field_by_json_name = HashMap::new();
     for field in fields {
@@ -413,7 +432,8 @@ fn has_entry_fields(message: &DescriptorProto) -> bool {
         && !matches!(key.r#type(), Type::Float | Type::Double | Type::Bytes)
 }
 
-/// The field's default in the one spelling that all clients read. `None` if it has none, or a malformed one.
+/// The field's default in the one spelling that all clients read. `None` if it has none, or a
+/// malformed one.
 pub(super) fn canonical_default(field: &FieldDescriptorProto) -> Option<String> {
     let value = field.default_value.as_deref()?;
     match field.r#type() {

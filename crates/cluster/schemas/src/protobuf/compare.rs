@@ -83,7 +83,8 @@ const FIX_NEW_FIELD_NUMBER: &str =
     "Keep the type, or reserve this number and add a field with a new one";
 
 impl Comparison<'_> {
-    /// Records a violation of the compatibility `rule` at the field `path`, unless [`BREAKS_MAX`] are recorded already.
+    /// Records a violation of the compatibility `rule` at the field `path`, unless [`BREAKS_MAX`]
+    /// are recorded already.
     fn report(&mut self, rule: &'static str, path: &str, problem: String, fix: &str) {
         if self.incompatibilities.len() < BREAKS_MAX {
             self.incompatibilities.push(Incompatibility {
@@ -95,7 +96,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Queues a pair of messages for comparison, unless it was queued before. That ends the recursion of recursive messages.
+    /// Queues a pair of messages for comparison, unless it was queued before. That ends the
+    /// recursion of recursive messages.
     fn queue(&mut self, reader_message: &MessageDescriptor, writer_message: &MessageDescriptor) {
         if self.seen.insert((
             reader_message.full_name().to_owned(),
@@ -106,7 +108,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares the fields and oneofs of the reader's Protobuf message with those of the writer's. Fields match by number.
+    /// Compares the fields and oneofs of the reader's Protobuf message with those of the writer's.
+    /// Fields match by number.
     fn compare_messages(
         &mut self,
         reader_message: &MessageDescriptor,
@@ -187,7 +190,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Reports a oneof of the reader in which the writer can set several fields, because the reader would keep only one of them.
+    /// Reports a oneof of the reader in which the writer can set several fields, because the reader
+    /// would keep only one of them.
     fn check_oneof(
         &mut self,
         path: &str,
@@ -228,7 +232,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares the types of the reader's and the writer's Protobuf field with the same number. Queues their messages for a later comparison.
+    /// Compares the types of the reader's and the writer's Protobuf field with the same number.
+    /// Queues their messages for a later comparison.
     fn compare_fields(
         &mut self,
         path: &str,

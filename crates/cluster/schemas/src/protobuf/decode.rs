@@ -1,6 +1,8 @@
-//! Reads a payload as proto3 JSON, with the fields' own names. Fields without presence show their defaults.
+//! Reads a payload as proto3 JSON, with the fields' own names. Fields without presence show their
+//! defaults.
 //!
-//! Unknown fields are skipped. Defaults take no bytes, so the decoder counts the values that it makes.
+//! Unknown fields are skipped. Defaults take no bytes, so the decoder counts the values that it
+//! makes.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -43,8 +45,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Collects the raw values of a message's known fields. `parts` are the occurrences of the message, which Protobuf merges. Of a
-    /// oneof, only the last member stays.
+    /// Collects the raw values of a message's known fields. `parts` are the occurrences of the
+    /// message, which Protobuf merges. Of a oneof, only the last member stays.
     pub(super) fn collect_fields<'a>(
         &mut self,
         message: &MessageDescriptor,
@@ -75,7 +77,8 @@ impl<'s> Decoder<'s> {
         Ok(Fields(fields))
     }
 
-    /// Decodes a message, whose occurrences are `parts`, into JSON. Well-known types get their own forms.
+    /// Decodes a message, whose occurrences are `parts`, into JSON. Well-known types get their own
+    /// forms.
     pub(super) fn decode_message(
         &mut self,
         message: &MessageDescriptor,
@@ -95,7 +98,8 @@ impl<'s> Decoder<'s> {
             }
             Some(WellKnownType::Any) => self.decode_any(message, &fields, depth),
             Some(well_known) => {
-                // A `Value` is a oneof, so at most one field is set. Wrappers, `Struct` and `ListValue` stand for their field 1.
+                // A `Value` is a oneof, so at most one field is set. Wrappers, `Struct` and
+                // `ListValue` stand for their field 1.
                 let field_number = if well_known == WellKnownType::Value {
                     fields.0.keys().next().copied()
                 } else {
@@ -122,7 +126,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Builds the JSON object of a message that is no well-known type: its fields in declared order, and then its extensions. An absent field without presence shows its default.
+    /// Builds the JSON object of a message that is no well-known type: its fields in declared
+    /// order, and then its extensions. An absent field without presence shows its default.
     fn decode_object(
         &mut self,
         message: &MessageDescriptor,
@@ -130,7 +135,8 @@ impl<'s> Decoder<'s> {
         depth: usize,
     ) -> Result<Map<String, Value>, ValidationError> {
         let mut object = Map::new();
-        // Going through the declared fields is work even if none is set. So every eight count as one value towards the limit on decoded values.
+        // Going through the declared fields is work even if none is set. So every eight count as
+        // one value towards the limit on decoded values.
         self.value_counter.add(message.fields().len() / 8)?;
         let messages = self.messages;
         let regular = declared_fields(message)
@@ -146,7 +152,8 @@ impl<'s> Decoder<'s> {
                 .map(|extension| (extension.json_name().to_owned(), FieldInfo::from(extension))),
         ) {
             let wire_values = fields.get(field_info.number);
-            // Defaults and names take no bytes in the payload, so they count towards the limit on decoded values.
+            // Defaults and names take no bytes in the payload, so they count towards the limit on
+            // decoded values.
             self.value_counter
                 .add(usize::from(wire_values.is_empty()) + name.len() / BYTES_PER_VALUE)?;
             let value = self
@@ -157,14 +164,16 @@ impl<'s> Decoder<'s> {
         Ok(object)
     }
 
-    /// Decodes a `google.protobuf.Any`. A type that the schema does not know keeps its bytes, in base64.
+    /// Decodes a `google.protobuf.Any`. A type that the schema does not know keeps its bytes, in
+    /// base64.
     fn decode_any(
         &mut self,
         any: &MessageDescriptor,
         fields: &Fields<'_>,
         depth: usize,
     ) -> Result<Value, ValidationError> {
-        // Field 1 of an `Any` is the type's URL, and field 2 its encoded value. Of a field that occurs twice, the last counts.
+        // Field 1 of an `Any` is the type's URL, and field 2 its encoded value. Of a field that
+        // occurs twice, the last counts.
         let last = |number| {
             fields
                 .get(number)
@@ -186,7 +195,8 @@ impl<'s> Decoder<'s> {
         };
 
         let mut object = Map::from_iter([("@type".to_owned(), url.into())]);
-        // In Protobuf's JSON, an ordinary message has its fields beside `@type`. Anything else goes under `value`.
+        // In Protobuf's JSON, an ordinary message has its fields beside `@type`. Anything else goes
+        // under `value`.
         match value {
             Value::Object(members) if message.as_ref().and_then(well_known_type).is_none() => {
                 object.extend(members);
@@ -212,7 +222,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Decodes a map field to a JSON object. Each wire value is an entry with the key as field 1 and the value as field 2.
+    /// Decodes a map field to a JSON object. Each wire value is an entry with the key as field 1
+    /// and the value as field 2.
     fn decode_map(
         &mut self,
         field: &FieldInfo,
@@ -239,7 +250,8 @@ impl<'s> Decoder<'s> {
         Ok(Value::Object(object))
     }
 
-    /// Decodes a repeated field to a JSON array. A wire value is one item, or several packed numbers.
+    /// Decodes a repeated field to a JSON array. A wire value is one item, or several packed
+    /// numbers.
     fn decode_list(
         &mut self,
         field: &FieldInfo,
@@ -273,8 +285,8 @@ impl<'s> Decoder<'s> {
         Ok(Value::Array(items))
     }
 
-    /// Decodes a field that is not repeated to JSON. If it occurs several times in `wire_values`, the parts of a message are merged, and
-    /// the last value of a scalar counts.
+    /// Decodes a field that is not repeated to JSON. If it occurs several times in `wire_values`,
+    /// the parts of a message are merged, and the last value of a scalar counts.
     fn decode_singular(
         &mut self,
         field: &FieldInfo,
@@ -292,7 +304,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Decodes a scalar field from the last of its values, or its default. An enum's number without a symbol is a `Cell::Int`.
+    /// Decodes a scalar field from the last of its values, or its default. An enum's number without
+    /// a symbol is a `Cell::Int`.
     pub(super) fn decode_scalar(
         &mut self,
         field_info: &FieldInfo,
@@ -331,7 +344,8 @@ impl<'s> Decoder<'s> {
                 } else {
                     0
                 };
-                // A linear search among aliases, and a long symbol, count towards the limit on decoded values.
+                // A linear search among aliases, and a long symbol, count towards the limit on
+                // decoded values.
                 self.value_counter.add(
                     searched_values / 256 + name.as_ref().map_or(0, String::len) / BYTES_PER_VALUE,
                 )?;
@@ -376,7 +390,8 @@ pub(super) fn message_bodies<'a>(
     wire_values.iter().map(body).collect()
 }
 
-/// Decodes a `Timestamp`, `Duration` or `FieldMask`, which are strings in JSON, with the library. None of them nests.
+/// Decodes a `Timestamp`, `Duration` or `FieldMask`, which are strings in JSON, with the library.
+/// None of them nests.
 fn decode_string_form(
     message: &MessageDescriptor,
     parts: &[&[u8]],
@@ -418,7 +433,8 @@ fn decode_string_form(
     }
 }
 
-/// Converts a decoded scalar to Protobuf's JSON form, in which 64-bit integers are strings and bytes are Base64.
+/// Converts a decoded scalar to Protobuf's JSON form, in which 64-bit integers are strings and
+/// bytes are Base64.
 fn cell_to_json(kind: &Kind, cell: Cell) -> Value {
     match (cell, kind) {
         (Cell::Null, _) => Value::Null,

@@ -42,7 +42,8 @@ impl<'r> Encoder<'r> {
         }
     }
 
-    /// Encodes a JSON value as a message. Well-known types such as `Timestamp` have their own JSON forms.
+    /// Encodes a JSON value as a message. Well-known types such as `Timestamp` have their own JSON
+    /// forms.
     pub(super) fn encode_message(
         &mut self,
         message: &MessageDescriptor,
@@ -63,7 +64,8 @@ impl<'r> Encoder<'r> {
             (Some(WellKnownType::Timestamp | WellKnownType::Text), _) => {
                 return encode_string_form(message, value);
             }
-            // A wrapper, a `Struct` and a `ListValue` stand for their field 1. In a `google.protobuf.Value`, field 1 is null.
+            // A wrapper, a `Struct` and a `ListValue` stand for their field 1. In a
+            // `google.protobuf.Value`, field 1 is null.
             (Some(WellKnownType::Wrapper | WellKnownType::Collection), _) | (_, Value::Null) => 1,
             // The fields of `google.protobuf.Value`.
             (_, Value::Number(_)) => 2,
@@ -80,8 +82,8 @@ impl<'r> Encoder<'r> {
         Ok(out)
     }
 
-    /// Encodes the members of a JSON object as the fields of `message`, in the order of their numbers. Checks oneofs and required
-    /// fields.
+    /// Encodes the members of a JSON object as the fields of `message`, in the order of their
+    /// numbers. Checks oneofs and required fields.
     fn encode_members(
         &mut self,
         message: &MessageDescriptor,
@@ -124,7 +126,8 @@ impl<'r> Encoder<'r> {
             }
         }
 
-        // The search for required fields is work, so every eight declared fields count as one value towards the limit on values.
+        // The search for required fields is work, so every eight declared fields count as one value
+        // towards the limit on values.
         self.value_counter.add(message.fields().len() / 8)?;
         let mut required = message
             .fields()
@@ -138,7 +141,8 @@ impl<'r> Encoder<'r> {
         Ok(fields.into_values().collect::<Vec<_>>().concat())
     }
 
-    /// Encodes a `google.protobuf.Any` from `@type` and the other members. An unknown type needs its bytes as `value`, in base64.
+    /// Encodes a `google.protobuf.Any` from `@type` and the other members. An unknown type needs
+    /// its bytes as `value`, in base64.
     fn encode_any(
         &mut self,
         any: &MessageDescriptor,
@@ -191,7 +195,8 @@ impl<'r> Encoder<'r> {
         Ok(out)
     }
 
-    /// Appends a field to `out`: a map, a list, or a single value. A default value without presence is left out.
+    /// Appends a field to `out`: a map, a list, or a single value. A default value without presence
+    /// is left out.
     fn encode_field(
         &mut self,
         field_info: &FieldInfo,
@@ -329,7 +334,8 @@ fn encode_string_form(
         })
 }
 
-/// Whether a time or duration can be encoded exactly. The library drops the digits after the ninth, and leap seconds.
+/// Whether a time or duration can be encoded exactly. The library drops the digits after the ninth,
+/// and leap seconds.
 fn fits_nanoseconds(time: &str) -> bool {
     let fraction = time.split_once('.').unwrap_or_default().1;
     let mut beyond = fraction.bytes().take_while(u8::is_ascii_digit).skip(9);
@@ -337,7 +343,8 @@ fn fits_nanoseconds(time: &str) -> bool {
     beyond.all(|digit| digit == b'0') && (time.ends_with('s') || !is_leap_second(time))
 }
 
-/// The number for an enum's symbol or number. Only the open enums of proto3 accept a number without a symbol.
+/// The number for an enum's symbol or number. Only the open enums of proto3 accept a number without
+/// a symbol.
 fn enum_number(
     enumeration: &EnumDescriptor,
     value: &Value,
@@ -373,7 +380,8 @@ fn enum_number(
     })
 }
 
-/// Converts JSON to the wire value of a number, boolean or string. `None` if it does not fit, and for all other kinds.
+/// Converts JSON to the wire value of a number, boolean or string. `None` if it does not fit, and
+/// for all other kinds.
 fn encode_scalar<'a>(
     kind: &Kind,
     value: &'a Value,
@@ -400,7 +408,8 @@ fn encode_scalar<'a>(
     })
 }
 
-/// Converts JSON to an integer. It accepts `5`, `"5"` and `5.0`, but no float that may have lost digits. `rounded` lists the numbers that lost digits when the JSON was parsed.
+/// Converts JSON to an integer. It accepts `5`, `"5"` and `5.0`, but no float that may have lost
+/// digits. `rounded` lists the numbers that lost digits when the JSON was parsed.
 fn to_integer<T: TryFrom<i128>>(value: &Value, rounded: &RoundedNumbers<'_>) -> Option<T> {
     let (exact, float) = match value {
         Value::Number(number) => (

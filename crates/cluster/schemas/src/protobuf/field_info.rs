@@ -66,7 +66,8 @@ pub(super) fn declared_fields(
         .filter_map(|field| message.get_field_by_name(field.name()))
 }
 
-/// The oneof that a field is declared in. The one that the compiler makes for an `optional` field does not count.
+/// The oneof that a field is declared in. The one that the compiler makes for an `optional` field
+/// does not count.
 pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     if field.field_descriptor_proto().proto3_optional() {
         None
@@ -75,7 +76,8 @@ pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     }
 }
 
-/// The name of an enum's value. Of several aliases, it returns the first in the text, where the library would pick any.
+/// The name of an enum's value. Of several aliases, it returns the first in the text, where the
+/// library would pick any.
 pub(super) fn enum_symbol(enumeration: &EnumDescriptor, number: i32) -> Option<String> {
     if has_aliases(enumeration) {
         let values = &enumeration.enum_descriptor_proto().value;

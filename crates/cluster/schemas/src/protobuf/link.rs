@@ -1,4 +1,5 @@
-//! Turns a schema and its imports into one pool of descriptors. Imports come from references or from `builtin`.
+//! Turns a schema and its imports into one pool of descriptors. Imports come from references or
+//! from `builtin`.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -18,7 +19,8 @@ use crate::outcomes::InvalidSchema;
 
 /// The file name that Confluent's registry gives every schema. Clients replace it.
 const ROOT_FILE_NAME: &str = "default";
-/// The fields of `FileDescriptorProto` for its name, its three lists of imports, and source positions.
+/// The fields of `FileDescriptorProto` for its name, its three lists of imports, and source
+/// positions.
 const HEADER_FIELDS: [u32; 5] = [1, 3, 10, 11, 9];
 
 /// What a client has sent.
@@ -36,7 +38,8 @@ impl Source<'_> {
             return Err(InvalidSchema("it is empty".to_owned()));
         }
 
-        // Every statement has a semicolon or a brace. A comment starts with a slash, and no descriptor does.
+        // Every statement has a semicolon or a brace. A comment starts with a slash, and no
+        // descriptor does.
         let is_base64 = |c: char| scan::is_word_char(c) || "+/-=\r\n".contains(c);
         if trimmed.starts_with('/') || !trimmed.chars().all(is_base64) {
             return Ok(Source::Text(text));
@@ -53,7 +56,8 @@ impl Source<'_> {
 #[derive(Debug)]
 pub(super) struct LinkedFile {
     pub(super) file: FileDescriptor,
-    /// Only the name and the imports as submitted. The pool has other imports: see `Linker::add_file`.
+    /// Only the name and the imports as submitted. The pool has other imports: see
+    /// `Linker::add_file`.
     pub(super) header: Box<FileDescriptorProto>,
 }
 
@@ -64,7 +68,8 @@ impl LinkedFile {
     }
 }
 
-/// Encodes `header`, followed by those fields of the descriptor `encoded` that do not belong to a header.
+/// Encodes `header`, followed by those fields of the descriptor `encoded` that do not belong to a
+/// header.
 fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     let mut out = header.encode_to_vec();
     for (number, raw) in wire::fields(encoded).filter(|(number, _)| !HEADER_FIELDS.contains(number))
@@ -74,7 +79,8 @@ fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Parses a Protobuf schema and its imports into one descriptor pool, which resolves their names. An error names the import that it is in.
+/// Parses a Protobuf schema and its imports into one descriptor pool, which resolves their names.
+/// An error names the import that it is in.
 pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, InvalidSchema> {
     let mut linker = Linker {
         // Of two references with one name, the later is nearer to the schema.
@@ -112,7 +118,9 @@ struct Linker<'a> {
 }
 
 impl Linker<'_> {
-    /// Adds the imported file `name` to the descriptor pool unless it is there. Files under `google/protobuf/` win over the schema's references, and those over the other built-in files.
+    /// Adds the imported file `name` to the descriptor pool unless it is there. Files under
+    /// `google/protobuf/` win over the schema's references, and those over the other built-in
+    /// files.
     fn import(&mut self, name: &str) -> Result<(), InvalidSchema> {
         let reject = |reason: &str| {
             Err(InvalidSchema(format!(
@@ -164,7 +172,8 @@ impl Linker<'_> {
             .map_err(|error| with_line_number(&error, None))
     }
 
-    /// Adds a file and its imports to the pool. Returns the file's header: its name and its imports as submitted.
+    /// Adds a file and its imports to the pool. Returns the file's header: its name and its imports
+    /// as submitted.
     fn add_file(
         &mut self,
         name: &str,
@@ -184,8 +193,8 @@ impl Linker<'_> {
             .dependency
             .iter()
             .try_for_each(|dependency| self.import(dependency))?;
-        // The library misses chains of public imports, and takes exponential time for a web of them. So it gets a flat
-        // list of all visible files, none of them public.
+        // The library misses chains of public imports, and takes exponential time for a web of
+        // them. So it gets a flat list of all visible files, none of them public.
         file.dependency = self.visible_files(&header)?;
         file.name = Some(name.to_owned());
         self.add_to_pool(file, source)
@@ -198,7 +207,8 @@ impl Linker<'_> {
         &mut self,
         source: &Source<'_>,
     ) -> Result<Box<FileDescriptorProto>, InvalidSchema> {
-        // Only a submitted descriptor has an encoded size. The checker estimates the size of its custom options from that.
+        // Only a submitted descriptor has an encoded size. The checker estimates the size of its
+        // custom options from that.
         let (mut file, encoded_bytes) = match source {
             Source::Text(text) => (parse_text(text)?, 0),
             Source::Descriptor(bytes) => (decode_descriptor(bytes)?, bytes.len()),
@@ -207,7 +217,8 @@ impl Linker<'_> {
         Ok(Box::new(file))
     }
 
-    /// Adds a file to the descriptor pool. If the client submitted an encoded descriptor, its original bytes are added, with the name and imports of `file`.
+    /// Adds a file to the descriptor pool. If the client submitted an encoded descriptor, its
+    /// original bytes are added, with the name and imports of `file`.
     fn add_to_pool(
         &mut self,
         file: Box<FileDescriptorProto>,
@@ -226,7 +237,9 @@ impl Linker<'_> {
             .decode_file_descriptor_proto(&*with_header(&header, bytes))
     }
 
-    /// Returns the Protobuf files that a file can see: those that it imports, and those that they pass on with `import public`. `header` has the file's name and imports. Also records in `exports` which files this one passes on to its own importers.
+    /// Returns the Protobuf files that a file can see: those that it imports, and those that they
+    /// pass on with `import public`. `header` has the file's name and imports. Also records in
+    /// `exports` which files this one passes on to its own importers.
     fn visible_files(
         &mut self,
         header: &FileDescriptorProto,
@@ -254,7 +267,8 @@ impl Linker<'_> {
                 )));
             }
             for file in self.exports.get(name).into_iter().flatten() {
-                // Count each visible file towards the limit on the work of linking: a fixed estimate, plus its name.
+                // Count each visible file towards the limit on the work of linking: a fixed
+                // estimate, plus its name.
                 self.checker.spend(256 + file.len())?;
                 visible.insert(file.clone());
                 if public.contains(&index) {
@@ -268,7 +282,8 @@ impl Linker<'_> {
     }
 }
 
-/// Parses `.proto` text into a descriptor whose names are not resolved yet. An error has the line, if the parser knows it.
+/// Parses `.proto` text into a descriptor whose names are not resolved yet. An error has the line,
+/// if the parser knows it.
 fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchema> {
     let file = protox::file::File::from_source(ROOT_FILE_NAME, &scan::sanitize(text)?);
     file.map(FileDescriptorProto::from).map_err(|error| {
@@ -288,7 +303,8 @@ fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchema> {
     })
 }
 
-/// Decodes a submitted descriptor, without its source positions. Rejects one with uninterpreted options.
+/// Decodes a submitted descriptor, without its source positions. Rejects one with uninterpreted
+/// options.
 fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema> {
     // `prost` stops at a depth of 100, and keeps the innermost cause at the end of its message.
     let mut file = FileDescriptorProto::decode(bytes).map_err(|error| {
@@ -298,7 +314,8 @@ fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema>
     })?;
     file.source_code_info = None;
 
-    // An uninterpreted option is still text. It would reach its parser without the limits on nesting that `.proto` text gets.
+    // An uninterpreted option is still text. It would reach its parser without the limits on
+    // nesting that `.proto` text gets.
     if has_uninterpreted_options(bytes, "google.protobuf.FileDescriptorProto") {
         return Err(InvalidSchema(
             "the descriptor has uninterpreted options: send the .proto text".to_owned(),
@@ -307,7 +324,8 @@ fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema>
     Ok(file)
 }
 
-/// Whether an encoded descriptor of the type `message` has uninterpreted options. `prost` has decoded it, which bounds the recursion.
+/// Whether an encoded descriptor of the type `message` has uninterpreted options. `prost` has
+/// decoded it, which bounds the recursion.
 fn has_uninterpreted_options(bytes: &[u8], message: &str) -> bool {
     let Some(message) = DescriptorPool::global().get_message_by_name(message) else {
         return false;
@@ -324,7 +342,8 @@ fn has_uninterpreted_options(bytes: &[u8], message: &str) -> bool {
     })
 }
 
-/// Converts a link error of `prost-reflect`, and adds the line from `positions`. The library itself gets no positions, because it searches all of them for each option and each error.
+/// Converts a link error of `prost-reflect`, and adds the line from `positions`. The library itself
+/// gets no positions, because it searches all of them for each option and each error.
 fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> InvalidSchema {
     let path = error.path().unwrap_or_default();
     let enclosing = positions

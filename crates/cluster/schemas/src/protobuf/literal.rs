@@ -7,7 +7,8 @@ use std::fmt::{Display, LowerExp};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-/// Escapes bytes for a `.proto` string. It uses octal, because parsers disagree on where a hexadecimal escape ends.
+/// Escapes bytes for a `.proto` string. It uses octal, because parsers disagree on where a
+/// hexadecimal escape ends.
 pub(super) fn escape(bytes: &[u8]) -> String {
     let mut out = String::new();
     for &byte in bytes {

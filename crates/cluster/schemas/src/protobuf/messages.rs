@@ -1,6 +1,7 @@
 //! The messages of a file by position, and the indexes with which a payload names one.
 //!
-//! A payload starts with a count and that many indexes, all as zigzag varints. A count of 0 means the first message.
+//! A payload starts with a count and that many indexes, all as zigzag varints. A count of 0 means
+//! the first message.
 
 use std::collections::HashMap;
 
@@ -13,15 +14,18 @@ use crate::outcomes::ValidationError;
 
 #[derive(Debug, Default)]
 pub(super) struct MessageIndex {
-    /// Each message comes before those inside it, so the indexes are sorted. The position here is the table's number.
-    /// Map entries are left out, but they count in the indexes of their neighbours.
+    /// Each message comes before those inside it, so the indexes are sorted. The position here is
+    /// the table's number. Map entries are left out, but they count in the indexes of their
+    /// neighbours.
     entries: Vec<(Vec<i64>, MessageDescriptor)>,
-    /// By the message that they extend and their number. The library would search a list for each field of a payload.
+    /// By the message that they extend and their number. The library would search a list for each
+    /// field of a payload.
     extensions: HashMap<String, HashMap<u32, ExtensionDescriptor>>,
 }
 
 impl MessageIndex {
-    /// Indexes the messages of a Protobuf file by position, and all visible extensions by the message that they extend and their number.
+    /// Indexes the messages of a Protobuf file by position, and all visible extensions by the
+    /// message that they extend and their number.
     pub(super) fn for_file(file: &FileDescriptor) -> MessageIndex {
         let mut messages = MessageIndex::default();
         messages.add(&[], file.messages().collect());
@@ -73,12 +77,15 @@ impl MessageIndex {
             )
     }
 
-    /// Finds the Protobuf message type that a payload names with Confluent's message indexes. Returns the type's position among all messages of the file, the type, and the bytes after the indexes.
+    /// Finds the Protobuf message type that a payload names with Confluent's message indexes.
+    /// Returns the type's position among all messages of the file, the type, and the bytes after
+    /// the indexes.
     pub(super) fn split_payload<'a>(
         &self,
         payload: &'a [u8],
     ) -> Result<(usize, &MessageDescriptor, &'a [u8]), ValidationError> {
-        // kafkajs's client writes the first message without indexes, so fall back to that. Such a payload is empty or starts with a field's tag, and every tag is at least 8.
+        // kafkajs's client writes the first message without indexes, so fall back to that. Such a
+        // payload is empty or starts with a field's tag, and every tag is at least 8.
         let may_lack_indexes = payload.first().is_none_or(|byte| *byte >= 8);
         self.split_at_indexes(payload).or_else(|error| {
             self.get(0)
@@ -88,7 +95,9 @@ impl MessageIndex {
         })
     }
 
-    /// Reads Confluent's message indexes from the start of a Protobuf payload. Returns the named type's position among all messages of the file, the type, and the bytes after the indexes. Fails for a payload without indexes.
+    /// Reads Confluent's message indexes from the start of a Protobuf payload. Returns the named
+    /// type's position among all messages of the file, the type, and the bytes after the indexes.
+    /// Fails for a payload without indexes.
     pub(super) fn split_at_indexes<'a>(
         &self,
         payload: &'a [u8],
@@ -118,7 +127,8 @@ impl MessageIndex {
         })
     }
 
-    /// Finds the message with this name, with or without its package, or else the first. Also returns Confluent's encoded message indexes, with which its payloads start.
+    /// Finds the message with this name, with or without its package, or else the first. Also
+    /// returns Confluent's encoded message indexes, with which its payloads start.
     pub(super) fn find_by_name(
         &self,
         name: Option<&str>,
@@ -149,7 +159,8 @@ impl MessageIndex {
             return Err(ValidationError::at_path("", problem));
         };
 
-        // The first message is written as a count of 0. The count is a zigzag varint, so it is doubled.
+        // The first message is written as a count of 0. The count is a zigzag varint, so it is
+        // doubled.
         let indexes = if indexes == &[0] {
             &[]
         } else {

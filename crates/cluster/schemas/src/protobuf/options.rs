@@ -1,4 +1,5 @@
-//! Prints the options of one declaration, in the order of their numbers. Options without a definition are left out.
+//! Prints the options of one declaration, in the order of their numbers. Options without a
+//! definition are left out.
 
 use prost_reflect::{DynamicMessage, Kind, MapKey, Value};
 
@@ -6,7 +7,8 @@ use super::literal::{escape, format_float, quote};
 use crate::outcomes::InvalidSchema;
 use crate::size::check_printed_length;
 
-/// Formats each Protobuf option that is set as `name = value`. A repeated option comes once for each value. Fails if the text grows too long.
+/// Formats each Protobuf option that is set as `name = value`. A repeated option comes once for
+/// each value. Fails if the text grows too long.
 pub(super) fn format_options(options: &DynamicMessage) -> Result<Vec<String>, InvalidSchema> {
     let mut formatted = Vec::new();
     let mut bytes = 0;
@@ -78,7 +80,8 @@ fn set_fields(message: &DynamicMessage) -> Vec<SetField<'_>> {
     all
 }
 
-/// The values of a field: the items of a list, the entries of a map sorted by key, or its single value.
+/// The values of a field: the items of a list, the entries of a map sorted by key, or its single
+/// value.
 fn field_values<'a>(member: &SetField<'a>) -> Vec<FieldValue<'a>> {
     match member.value {
         Value::List(values) => values.iter().map(FieldValue::One).collect(),
@@ -94,7 +97,8 @@ fn field_values<'a>(member: &SetField<'a>) -> Vec<FieldValue<'a>> {
     }
 }
 
-/// Appends an option's value in Protobuf's text format. `prost` has decoded it, which bounds the recursion at 100 levels.
+/// Appends an option's value in Protobuf's text format. `prost` has decoded it, which bounds the
+/// recursion at 100 levels.
 fn print_value(kind: &Kind, item: &FieldValue<'_>, out: &mut String) -> Result<(), InvalidSchema> {
     match item {
         FieldValue::Entry(key, value) => {

@@ -1,7 +1,8 @@
 //! Prints a descriptor as `.proto` text.
 //!
-//! In the declared order, the output is the schema's identity, so **not one byte of it may change**. It keeps the order of messages, because
-//! records name them by position. Maps and groups define messages too, so fields and messages must interleave.
+//! In the declared order, the output is the schema's identity, so **not one byte of it may
+//! change**. It keeps the order of messages, because records name them by position. Maps and groups
+//! define messages too, so fields and messages must interleave.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -98,9 +99,12 @@ struct PendingDeclarations<'a> {
 }
 
 impl<'a> PendingDeclarations<'a> {
-    /// Collects the nested messages and the extensions that are still to print for a Protobuf file or message.
+    /// Collects the nested messages and the extensions that are still to print for a Protobuf file
+    /// or message.
     ///
-    /// `children` are its messages. Those that a map or a group field defines are kept apart, because they are printed as that field. Each message keeps its position, because Confluent's wire format names a message by position.
+    /// `children` are its messages. Those that a map or a group field defines are kept apart,
+    /// because they are printed as that field. Each message keeps its position, because Confluent's
+    /// wire format names a message by position.
     fn new(
         children: impl Iterator<Item = EncodedMessage<'a>>,
         fields: &[FieldDescriptor],
@@ -152,7 +156,8 @@ impl<'a> PendingDeclarations<'a> {
     }
 }
 
-/// Whether `entry` is exactly the message that `map<K, V>` would define for `field`, so that it can be printed in that form.
+/// Whether `entry` is exactly the message that `map<K, V>` would define for `field`, so that it can
+/// be printed in that form.
 fn is_plain_map(field: &FieldDescriptorProto, entry: &MessageDescriptor) -> bool {
     entry.is_map_entry()
         && field.label() == Label::Repeated
@@ -230,9 +235,11 @@ impl Printer {
             .try_for_each(|option| self.line(&format!("option {option};")))
     }
 
-    /// Prints the `message` and `extend` blocks of `scope` that belong before its message at position `end`. `usize::MAX` prints all that are left.
+    /// Prints the `message` and `extend` blocks of `scope` that belong before its message at
+    /// position `end`. `usize::MAX` prints all that are left.
     ///
-    /// Confluent's wire format names a message by position, so the order must not change. An extension that is a group defines a message, and so has a position too.
+    /// Confluent's wire format names a message by position, so the order must not change. An
+    /// extension that is a group defines a message, and so has a position too.
     fn print_declarations_before(
         &mut self,
         scope: &mut PendingDeclarations<'_>,
@@ -254,7 +261,8 @@ impl Printer {
         self.print_messages_before(scope, end)
     }
 
-    /// Prints the `message` blocks of `scope` whose position among their siblings is below `end`, and removes them from `scope`.
+    /// Prints the `message` blocks of `scope` whose position among their siblings is below `end`,
+    /// and removes them from `scope`.
     fn print_messages_before(
         &mut self,
         scope: &mut PendingDeclarations<'_>,
@@ -274,7 +282,9 @@ impl Printer {
         Ok(())
     }
 
-    /// Prints the body of a message as `.proto` text. Nested messages are interleaved with the fields, so that they keep their positions. The descriptor's depth was checked, which bounds this recursion.
+    /// Prints the body of a message as `.proto` text. Nested messages are interleaved with the
+    /// fields, so that they keep their positions. The descriptor's depth was checked, which bounds
+    /// this recursion.
     fn print_message_body(&mut self, (message, encoded): &EncodedMessage<'_>) -> PrintResult {
         self.print_options(&message.options())?;
         let mut fields: Vec<_> = declared_fields(message).collect();
@@ -336,13 +346,15 @@ impl Printer {
             .try_for_each(|enumeration| self.print_enum(&enumeration))
     }
 
-    /// Prints the `extensions` and `reserved` statements of a Protobuf message. `encoded` is its encoded `DescriptorProto`.
+    /// Prints the `extensions` and `reserved` statements of a Protobuf message. `encoded` is its
+    /// encoded `DescriptorProto`.
     fn print_ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> PrintResult {
         let proto = message.descriptor_proto();
         // A descriptor's ranges exclude their end, and those in `.proto` text include it.
         let numbers =
             |start, end: i32| format_range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
-        // Only the encoded descriptor has the custom options of a range: field 5 holds the extension ranges, and their field 3 the options.
+        // Only the encoded descriptor has the custom options of a range: field 5 holds the
+        // extension ranges, and their field 3 the options.
         for (extension_range, encoded) in proto
             .extension_range
             .iter()

@@ -24,7 +24,8 @@ pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
         .collect()
 }
 
-/// The type of the table column for a field. A wrapper counts as its scalar. Lists and messages other than timestamps become JSON.
+/// The type of the table column for a field. A wrapper counts as its scalar. Lists and messages
+/// other than timestamps become JSON.
 fn column_type(field_info: &FieldInfo) -> ColumnType {
     match &field_info.kind {
         _ if field_info.is_list => ColumnType::Json,
@@ -62,7 +63,8 @@ pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool 
     })
 }
 
-/// Whether the encoded message `body` has a field that its schema does not name, at any depth. A message that nests too deep to check counts as having one.
+/// Whether the encoded message `body` has a field that its schema does not name, at any depth. A
+/// message that nests too deep to check counts as having one.
 pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth: usize) -> bool {
     wire::fields(body).any(|(number, raw)| {
         let Some(field) = message.get_field(number) else {
@@ -77,7 +79,8 @@ pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth
     })
 }
 
-/// Decodes a message into a table row, with a cell for each field. A message without fields becomes one cell of JSON.
+/// Decodes a message into a table row, with a cell for each field. A message without fields becomes
+/// one cell of JSON.
 pub(super) fn decode_row(
     decoder: &mut Decoder<'_>,
     message: &MessageDescriptor,
@@ -101,7 +104,8 @@ pub(super) fn decode_row(
         .collect()
 }
 
-/// Decodes the values of one field into a cell. Timestamps become microseconds, and wrappers their scalars.
+/// Decodes the values of one field into a cell. Timestamps become microseconds, and wrappers their
+/// scalars.
 fn decode_cell(
     decoder: &mut Decoder<'_>,
     field_info: &FieldInfo,

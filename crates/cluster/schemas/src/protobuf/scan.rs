@@ -1,4 +1,5 @@
-//! One pass over `.proto` text before `protox` sees it. It rejects what would exhaust the parser's stack or memory.
+//! One pass over `.proto` text before `protox` sees it. It rejects what would exhaust the parser's
+//! stack or memory.
 
 use std::iter::Peekable;
 use std::str::CharIndices;
@@ -7,7 +8,9 @@ use super::literal::escape;
 use crate::limits::proto::{COPIED_BYTES_MAX, NAME_BYTES_MAX, NESTING_MAX};
 use crate::outcomes::InvalidSchema;
 
-/// Checks that `.proto` text cannot exhaust the stack or memory of the `protox` parser. Returns the text to give to that parser. Comments are removed from it, so that the parser cannot read as code what this check skipped as a comment.
+/// Checks that `.proto` text cannot exhaust the stack or memory of the `protox` parser. Returns the
+/// text to give to that parser. Comments are removed from it, so that the parser cannot read as
+/// code what this check skipped as a comment.
 pub(super) fn sanitize(text: &str) -> Result<String, InvalidSchema> {
     let mut scan = Scanner::default();
     let mut rest = text.char_indices().peekable();
@@ -48,7 +51,8 @@ struct Scanner {
 }
 
 impl Scanner {
-    /// Copies the `.proto` token that begins with `first` to the output, or blanks it if it is a comment, and checks the limits.
+    /// Copies the `.proto` token that begins with `first` to the output, or blanks it if it is a
+    /// comment, and checks the limits.
     fn scan_token(&mut self, first: char, rest: &mut Rest<'_>) -> Result<(), String> {
         let start = self.out.len();
         let second = rest.peek().map(|&(_, char)| char);
@@ -79,7 +83,8 @@ impl Scanner {
         }
 
         self.previous_token_start = Some(first);
-        // The parser copies the options of `extensions 1, 2, 3 [...]` for each range, so each token in them counts that often.
+        // The parser copies the options of `extensions 1, 2, 3 [...]` for each range, so each token
+        // in them counts that often.
         self.copied_bytes += self.option_copies.map_or(0, |(copies, _)| {
             copies.saturating_mul(self.out.len() - start)
         });
@@ -89,7 +94,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Replaces a `/* */` comment, whose slash was just read, with spaces. Line breaks stay, so that errors name the right line.
+    /// Replaces a `/* */` comment, whose slash was just read, with spaces. Line breaks stay, so
+    /// that errors name the right line.
     fn blank_block_comment(&mut self, rest: &mut Rest<'_>) -> Result<(), String> {
         rest.next();
         self.out.push_str("  ");
@@ -122,9 +128,11 @@ impl Scanner {
         Err("a string does not end in its line".to_owned())
     }
 
-    /// Copies the rest of a `.proto` identifier or number, which begins at `start` in the output. Rejects Protobuf editions and overlong names.
+    /// Copies the rest of a `.proto` identifier or number, which begins at `start` in the output.
+    /// Rejects Protobuf editions and overlong names.
     ///
-    /// Inside an `extensions` statement, it also remembers the words of the current range. `scan_punctuation` needs them to turn a single number into a range.
+    /// Inside an `extensions` statement, it also remembers the words of the current range.
+    /// `scan_punctuation` needs them to turn a single number into a range.
     fn scan_word(&mut self, start: usize, rest: &mut Rest<'_>) -> Result<(), String> {
         while let Some((_, char)) = rest.next_if(|&(_, next)| is_word_char(next)) {
             self.out.push(char);
@@ -142,7 +150,8 @@ impl Scanner {
             "edition" if self.previous_token_start.is_none() => {
                 return Err(EDITIONS_UNSUPPORTED.to_owned());
             }
-            // A statement begins, so start to count its commas. Inside an option's value, the word is no keyword.
+            // A statement begins, so start to count its commas. Inside an option's value, the word
+            // is no keyword.
             "extensions" if self.option_value_depth.is_none() => {
                 self.extension_commas = self.extension_commas.or(Some(0));
                 self.extension_range_words.clear();
@@ -153,14 +162,17 @@ impl Scanner {
             _ => {}
         }
 
-        // In `optional .a.B`, the label counts as part of the name. So this limit is loose, and the exact one is applied later, to the descriptor.
+        // In `optional .a.B`, the label counts as part of the name. So this limit is loose, and the
+        // exact one is applied later, to the descriptor.
         if self.name_bytes > 2 * NAME_BYTES_MAX {
             return Err(format!("a name has more than {NAME_BYTES_MAX} bytes"));
         }
         Ok(())
     }
 
-    /// Handles a punctuation character of `.proto` text that was just copied. It matches brackets and limits their depth. It also counts the ranges of an `extensions` statement, because the parser copies the options for each.
+    /// Handles a punctuation character of `.proto` text that was just copied. It matches brackets
+    /// and limits their depth. It also counts the ranges of an `extensions` statement, because the
+    /// parser copies the options for each.
     fn scan_punctuation(&mut self, symbol: char) -> Result<(), String> {
         let depth = self.expected_closers.len();
         match symbol {
@@ -176,14 +188,16 @@ impl Scanner {
                 self.expected_closers.push('}');
             }
             '[' => {
-                // The parser takes options only after a range with both ends, so `5 [` becomes `5 to 5 [`.
+                // The parser takes options only after a range with both ends, so
+                // `5 [` becomes `5 to 5 [`.
                 if let (Some(_), [number]) = (self.extension_commas, &*self.extension_range_words)
                     && number.starts_with(|first: char| first.is_ascii_digit())
                 {
                     self.out.pop();
                     self.out.extend([" to ", number, " ["]);
                 }
-                // The parser copies these options once for each comma of the statement. Remember that count until the bracket closes.
+                // The parser copies these options once for each comma of the statement. Remember
+                // that count until the bracket closes.
                 self.option_copies = self
                     .option_copies
                     .or(self.extension_commas.take().map(|commas| (commas, depth)));

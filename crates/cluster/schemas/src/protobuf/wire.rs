@@ -95,7 +95,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads up to the end tag of the group `number`, whose start tag was just read, and returns the bytes between the tags.
+    /// Reads up to the end tag of the group `number`, whose start tag was just read, and returns
+    /// the bytes between the tags.
     fn read_group(&mut self, number: u32) -> Result<WireValue<'a>, ValidationError> {
         let body = self.0;
         let mut open_groups = vec![number];

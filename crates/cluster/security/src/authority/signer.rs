@@ -1,4 +1,5 @@
-//! Signs certificates with any key that rustls reads. rcgen itself reads only PKCS#8, and Helm and cert-manager write older forms.
+//! Signs certificates with any key that rustls reads. rcgen itself reads only PKCS#8, and Helm and
+//! cert-manager write older forms.
 
 use rcgen::{PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::SignatureScheme;
@@ -29,7 +30,8 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// Prepares a CA's key for signing. Fails unless the certificate belongs to the key, and may sign certificates for any name.
+    /// Prepares a CA's key for signing. Fails unless the certificate belongs to the key, and may
+    /// sign certificates for any name.
     pub(super) fn new(
         key: PrivateKeyDer<'static>,
         certificate: &CertificateDer<'_>,

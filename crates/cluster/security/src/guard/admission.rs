@@ -1,6 +1,8 @@
-//! From an accepted socket to a caller: the rate of connections, TLS, and certificates of clients and nodes.
+//! From an accepted socket to a caller: the rate of connections, TLS, and certificates of clients
+//! and nodes.
 //!
-//! A peer is a node if it asks to be one on the listener for nodes, and [`super::nodes`] accepts its certificate.
+//! A peer is a node if it asks to be one on the listener for nodes, and [`super::nodes`] accepts
+//! its certificate.
 
 use std::io;
 use std::net::IpAddr;
@@ -27,7 +29,9 @@ pub struct AdmittedConnection {
 }
 
 impl SecurityGuard {
-    /// Admits a new connection to a listener: applies the connection rate limits, and runs the TLS handshake if the listener has TLS. `None` if the connection is rejected, or has only served a joining node. The calling code must apply a timeout.
+    /// Admits a new connection to a listener: applies the connection rate limits, and runs the TLS
+    /// handshake if the listener has TLS. `None` if the connection is rejected, or has only served
+    /// a joining node. The calling code must apply a timeout.
     #[env::boxed]
     pub async fn admit(
         &self,
@@ -78,7 +82,9 @@ impl SecurityGuard {
         })
     }
 
-    /// Runs the TLS handshake, and identifies the peer by its certificate unless it has to authenticate with SASL. Other nodes announce themselves by ALPN. Returns `None` if the connection exceeds the rate limit, or if a joining node has only fetched the cluster's CA.
+    /// Runs the TLS handshake, and identifies the peer by its certificate unless it has to
+    /// authenticate with SASL. Other nodes announce themselves by ALPN. Returns `None` if the
+    /// connection exceeds the rate limit, or if a joining node has only fetched the cluster's CA.
     async fn admit_with_tls(
         &self,
         listener: &ListenerState,
@@ -171,7 +177,9 @@ impl SecurityGuard {
         }))
     }
 
-    /// Whether every peer on this listener counts as a node. As in Kafka, that is so if the inter-broker listener has neither TLS nor authentication, and `User:ANONYMOUS` is a super user.
+    /// Whether every peer on this listener counts as a node. As in Kafka, that is so if the
+    /// inter-broker listener has neither TLS nor authentication, and `User:ANONYMOUS` is a super
+    /// user.
     fn treats_all_peers_as_nodes(&self, listener: &ListenerState) -> bool {
         let is_unprotected = listener.keyring.is_none() && !listener.settings.has_authentication();
         listener.is_inter_broker
@@ -180,7 +188,8 @@ impl SecurityGuard {
             && self.is_super_user("User:ANONYMOUS")
     }
 
-    /// Checks that nodes can authenticate each other on the inter-broker listener. The error says which setting to change.
+    /// Checks that nodes can authenticate each other on the inter-broker listener. The error says
+    /// which setting to change.
     pub fn check_inter_broker_authentication(&self) -> Result<(), SetupError> {
         let Some(listener) = self
             .listeners

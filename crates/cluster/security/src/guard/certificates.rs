@@ -1,6 +1,7 @@
 //! The node's certificates over time: a new authority, revocations, reloads, renewals and warnings.
 //!
-//! A check of the files runs every few seconds, on a blocking thread. It holds the lock of [`LastCertificateCheck`], so two never overlap.
+//! A check of the files runs every few seconds, on a blocking thread. It holds the lock of
+//! [`LastCertificateCheck`], so two never overlap.
 
 use std::sync::Arc;
 
@@ -41,7 +42,8 @@ impl SecurityGuard {
         certificates
     }
 
-    /// The listeners that still use their old certificate because the new files were rejected, each with the reason.
+    /// The listeners that still use their old certificate because the new files were rejected, each
+    /// with the reason.
     #[must_use]
     pub fn rejected_certificates(&self) -> Vec<RejectedCertificate> {
         let rejected = self.listeners.iter().filter_map(|listener| {
@@ -54,7 +56,8 @@ impl SecurityGuard {
         rejected.collect()
     }
 
-    /// Says why the key `key_id` must not be revoked: it is a CA's, or this node needs it and cannot replace it. `None` if it may be.
+    /// Says why the key `key_id` must not be revoked: it is a CA's, or this node needs it and
+    /// cannot replace it. `None` if it may be.
     #[must_use]
     pub fn reason_not_to_revoke(&self, key_id: &str) -> Option<&'static str> {
         if self
@@ -70,7 +73,8 @@ impl SecurityGuard {
         )
     }
 
-    /// The principals that a certificate with this subject logs in as. Each listener has its own mapping rules.
+    /// The principals that a certificate with this subject logs in as. Each listener has its own
+    /// mapping rules.
     #[must_use]
     pub fn principals_of_subject(&self, subject: &str) -> Vec<String> {
         let users = self
@@ -79,7 +83,8 @@ impl SecurityGuard {
         users.map(|user| access::principal_of(&user)).collect()
     }
 
-    /// Replaces this node's key and certificate, if `key_id` is its current key and the cluster's own CA has certified it. Does nothing otherwise. Blocks on the disk.
+    /// Replaces this node's key and certificate, if `key_id` is its current key and the cluster's
+    /// own CA has certified it. Does nothing otherwise. Blocks on the disk.
     pub fn replace_key(&self, key_id: &str) {
         let Some(authority) = self.authority.load_full() else {
             return;
@@ -88,7 +93,8 @@ impl SecurityGuard {
             return;
         }
         let check_lock = self.last_certificate_check.lock();
-        // `|_| true` treats the old certificate as revoked, which forces the renewal. An error can be ignored: once the key is revoked, the next periodic check tries again and reports it.
+        // `|_| true` treats the old certificate as revoked, which forces the renewal. An error can
+        // be ignored: once the key is revoked, the next periodic check tries again and reports it.
         let _ = authority.renew_if_due(
             &self.env,
             &self.security_dir,
@@ -99,7 +105,8 @@ impl SecurityGuard {
         self.check_certificates();
     }
 
-    /// Checks the certificate files periodically, until the future is dropped. Returns at once if no listener has TLS.
+    /// Checks the certificate files periodically, until the future is dropped. Returns at once if
+    /// no listener has TLS.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<SecurityGuard>) {
         while self.has_certificate() {
@@ -109,7 +116,8 @@ impl SecurityGuard {
         }
     }
 
-    /// One periodic check: loads changed CA and certificate files, renews the node's certificate if it is due, closes the connections of peers that are no longer trusted, and warns of expiry.
+    /// One periodic check: loads changed CA and certificate files, renews the node's certificate if
+    /// it is due, closes the connections of peers that are no longer trusted, and warns of expiry.
     fn check_certificates(&self) {
         let mut last_check = self.last_certificate_check.lock();
         let day = Some(self.env.clock.wall_ms() / DAY_MS);
@@ -118,7 +126,8 @@ impl SecurityGuard {
         let has_new_revocations = !Arc::ptr_eq(&revoked, &last_check.revoked);
 
         let ca_changed = self.reload_authority();
-        // The daily write renews the node's certificate before it expires, and a failed write is retried.
+        // The daily write renews the node's certificate before it expires, and a failed write is
+        // retried.
         let should_write = ca_changed == Ok(true)
             || is_new_day
             || has_new_revocations
@@ -163,7 +172,8 @@ impl SecurityGuard {
         };
     }
 
-    /// Reads the cluster's CA from its file again, and puts it in force if the operator has changed it. Returns whether it has changed.
+    /// Reads the cluster's CA from its file again, and puts it in force if the operator has changed
+    /// it. Returns whether it has changed.
     pub(super) fn reload_authority(&self) -> Result<bool, SetupError> {
         let Some(current) = self.authority.load_full() else {
             return Ok(false);
@@ -197,7 +207,8 @@ impl SecurityGuard {
         Ok(true)
     }
 
-    /// Writes the trusted CAs and the revoked keys to the node's security directory, and renews the node's certificate there if it is due.
+    /// Writes the trusted CAs and the revoked keys to the node's security directory, and renews the
+    /// node's certificate there if it is due.
     pub(super) fn update_security_files(&self) -> Result<(), SetupError> {
         if let Some(authority) = self.authority.load_full() {
             let is_revoked =
@@ -213,7 +224,8 @@ impl SecurityGuard {
         self.revoked_keys.save(&self.env, &self.security_dir)
     }
 
-    /// Stores the CA with its key in the node's security directory, unless one is there. If `cluster.authority.location` is set, stores only that path.
+    /// Stores the CA with its key in the node's security directory, unless one is there. If
+    /// `cluster.authority.location` is set, stores only that path.
     pub(super) fn store_authority(
         &self,
         authority: &CertificateAuthority,
@@ -235,7 +247,8 @@ impl SecurityGuard {
         authority.save(&self.env, &self.security_dir)
     }
 
-    /// Reloads the keystore and truststore of each TLS listener. Logs each reason for rejecting new files once. Returns whether any listener has new certificates.
+    /// Reloads the keystore and truststore of each TLS listener. Logs each reason for rejecting new
+    /// files once. Returns whether any listener has new certificates.
     fn reload_keyrings(&self) -> bool {
         let authority = self.authority.load_full();
         let mut is_reloaded = false;
@@ -264,7 +277,8 @@ impl SecurityGuard {
         is_reloaded
     }
 
-    /// Says who checks this listener's certificate: clients of its advertised host, and possibly other nodes.
+    /// Says who checks this listener's certificate: clients of its advertised host, and possibly
+    /// other nodes.
     pub(super) fn certificate_audience<'a>(
         &self,
         listener: &'a ListenerState,
@@ -275,7 +289,8 @@ impl SecurityGuard {
         }
     }
 
-    /// Logs an error for each of this node's certificates that has expired, and a warning for each that expires soon.
+    /// Logs an error for each of this node's certificates that has expired, and a warning for each
+    /// that expires soon.
     fn warn_of_expiry(&self) {
         for Certificate {
             subject,

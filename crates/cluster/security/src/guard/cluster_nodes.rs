@@ -13,7 +13,8 @@ pub(super) struct ClusterNodes {
     /// The hosts of this node and of those that it joins.
     configured_hosts: Vec<String>,
     pub(super) peer_addresses: OnceLock<AddressSource>,
-    /// The rejection that was logged last. It is not logged again, because a rejected node keeps retrying.
+    /// The rejection that was logged last. It is not logged again, because a rejected node keeps
+    /// retrying.
     pub(super) last_logged_rejection: Mutex<String>,
 }
 
@@ -26,7 +27,8 @@ impl std::fmt::Debug for ClusterNodes {
 }
 
 impl ClusterNodes {
-    /// Starts with the hosts that the config names as nodes: this node's advertised inter-broker host, and those of the nodes that it joins.
+    /// Starts with the hosts that the config names as nodes: this node's advertised inter-broker
+    /// host, and those of the nodes that it joins.
     pub(super) fn new(config: &BrokerConfig) -> ClusterNodes {
         let inter_broker_listeners = config
             .advertised_listeners
@@ -51,7 +53,8 @@ impl ClusterNodes {
             .is_some_and(|addresses| addresses().is_empty())
     }
 
-    /// The normalized hosts of all known nodes: the current members, and those from this node's config.
+    /// The normalized hosts of all known nodes: the current members, and those from this node's
+    /// config.
     pub(super) fn hosts(&self) -> Vec<String> {
         let peer_addresses = self
             .peer_addresses
@@ -70,7 +73,8 @@ fn host_of(address: &str) -> String {
     normalize_host(address.rsplit_once(':').map_or(address, |(host, _)| host))
 }
 
-/// Normalizes a host for comparison: a name to lower case, and an IP address to its standard form without brackets.
+/// Normalizes a host for comparison: a name to lower case, and an IP address to its standard form
+/// without brackets.
 pub(super) fn normalize_host(host: &str) -> String {
     let host = host.trim_matches(['[', ']']);
     host.parse::<IpAddr>()

@@ -1,4 +1,5 @@
-//! Checks that dead-letter topics do not bypass ACLs, neither for reading a topic's records nor for writing to a denied topic.
+//! Checks that dead-letter topics do not bypass ACLs, neither for reading a topic's records nor for
+//! writing to a denied topic.
 
 use std::net::IpAddr;
 
@@ -8,8 +9,8 @@ use config::SecurityConfig;
 use super::permissions::AccessDecision;
 
 impl AccessDecision {
-    /// Whether dead letters could leak the records of `source`: some user may not read it, but may configure `group`, and may write and
-    /// read its dead-letter topic `target`.
+    /// Whether dead letters could leak the records of `source`: some user may not read it, but may
+    /// configure `group`, and may write and read its dead-letter topic `target`.
     #[must_use]
     pub fn dead_letters_leak_source(
         config: &SecurityConfig,
@@ -36,7 +37,8 @@ impl AccessDecision {
             })
     }
 
-    /// Finds an ACL that denies writing the dead-letter topic `target` to a user who may write to `source`. Records do not name their writer, so any record in `source` may be that user's.
+    /// Finds an ACL that denies writing the dead-letter topic `target` to a user who may write to
+    /// `source`. Records do not name their writer, so any record in `source` may be that user's.
     #[must_use]
     pub fn acl_denying_source_writer<'a>(
         config: &SecurityConfig,

@@ -14,7 +14,8 @@ pub(super) struct LoginFailures {
 }
 
 impl LoginFailures {
-    /// Counts a failed login. Returns the number of earlier recent ones from that address. If the table is full, returns `u32::MAX`, which gives the longest delay.
+    /// Counts a failed login. Returns the number of earlier recent ones from that address. If the
+    /// table is full, returns `u32::MAX`, which gives the longest delay.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Duration) -> u32 {
         // Forget old failures, but scan the table only now and then.
         if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {

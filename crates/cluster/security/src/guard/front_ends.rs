@@ -1,4 +1,5 @@
-//! TLS for the protocols other than Kafka (the front ends). Their logins must be at least as strong as those on the Kafka listeners.
+//! TLS for the protocols other than Kafka (the front ends). Their logins must be at least as strong
+//! as those on the Kafka listeners.
 
 use std::io;
 use std::net::IpAddr;
@@ -46,9 +47,13 @@ pub struct AuthenticationTooWeak {
 }
 
 impl SecurityGuard {
-    /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records in `connection_info` whether the client has a valid certificate. The calling code must apply a timeout.
+    /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records in
+    /// `connection_info` whether the client has a valid certificate. The calling code must apply a
+    /// timeout.
     ///
-    /// The server presents the certificate of the Kafka listener that requires client certificates, unless the operator has exempted the protocol from those. Otherwise it uses the first listener with TLS, or else a temporary certificate that no client trusts.
+    /// The server presents the certificate of the Kafka listener that requires client certificates,
+    /// unless the operator has exempted the protocol from those. Otherwise it uses the first
+    /// listener with TLS, or else a temporary certificate that no client trusts.
     #[env::boxed]
     pub async fn accept_tls(
         &self,
@@ -71,7 +76,8 @@ impl SecurityGuard {
         Ok(stream)
     }
 
-    /// Runs the server's side of TLS for a protocol other than Kafka. If a Kafka listener authenticates clients by certificate alone, this does the same, and also returns the caller.
+    /// Runs the server's side of TLS for a protocol other than Kafka. If a Kafka listener
+    /// authenticates clients by certificate alone, this does the same, and also returns the caller.
     #[env::boxed]
     pub async fn accept_tls_with_login(
         &self,
@@ -123,7 +129,9 @@ impl SecurityGuard {
         }
     }
 
-    /// Runs the server's side of TLS for a protocol other than Kafka, and returns the client's certificate if there is one. `mtls_keyring` belongs to the Kafka listener that checks client certificates. Without it, the client is not asked for one.
+    /// Runs the server's side of TLS for a protocol other than Kafka, and returns the client's
+    /// certificate if there is one. `mtls_keyring` belongs to the Kafka listener that checks client
+    /// certificates. Without it, the client is not asked for one.
     async fn tls_handshake(
         &self,
         mtls_keyring: Option<&Keyring>,
@@ -158,7 +166,8 @@ impl SecurityGuard {
         Ok((stream, certificate))
     }
 
-    /// Fails if the connection lacks a required client certificate. Call it before any login is used, including a cached one.
+    /// Fails if the connection lacks a required client certificate. Call it before any login is
+    /// used, including a cached one.
     pub fn check_client_certificate(
         &self,
         connection_info: ConnectionInfo,
@@ -171,7 +180,8 @@ impl SecurityGuard {
         Ok(())
     }
 
-    /// Fails if the connection lacks a required client certificate, or if the broker requires bearer tokens. Call it before a login with a password, or with a key derived from one.
+    /// Fails if the connection lacks a required client certificate, or if the broker requires
+    /// bearer tokens. Call it before a login with a password, or with a key derived from one.
     pub(super) fn check_password_allowed(
         &self,
         connection_info: ConnectionInfo,
@@ -183,7 +193,8 @@ impl SecurityGuard {
         Ok(())
     }
 
-    /// Rejects a connection that misses `requirement`, unless the operator has exempted its protocol (front end).
+    /// Rejects a connection that misses `requirement`, unless the operator has exempted its
+    /// protocol (front end).
     fn reject_unless_exempt(
         &self,
         connection_info: ConnectionInfo,
@@ -203,7 +214,8 @@ impl SecurityGuard {
         Ok(())
     }
 
-    /// Builds a TLS configuration with a certificate from a new, temporary authority, for a node that has no listener with TLS.
+    /// Builds a TLS configuration with a certificate from a new, temporary authority, for a node
+    /// that has no listener with TLS.
     fn create_fallback_tls_config(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
         let keys = Some(KeyStoreSource::Text(
             CertificateAuthority::create(&self.env)?

@@ -1,6 +1,8 @@
-//! Releases the transactions, group members and leases of a revoked login, because their own timeouts may be long.
+//! Releases the transactions, group members and leases of a revoked login, because their own
+//! timeouts may be long.
 //!
-//! The node that has served the request remembers each as a held resource, in memory only. After a restart, and above the limits, a resource lasts until its own timeout.
+//! The node that has served the request remembers each as a held resource, in memory only. After a
+//! restart, and above the limits, a resource lasts until its own timeout.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -19,9 +21,12 @@ const HELD_RESOURCES_PER_USER_MAX: usize = 10_000;
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
 
 impl SecurityGuard {
-    /// Registers that the caller holds `resource`, such as a transaction or a group membership. Runs `release` if the caller's login is revoked within `ttl`. Replaces an earlier registration of the same resource.
+    /// Registers that the caller holds `resource`, such as a transaction or a group membership.
+    /// Runs `release` if the caller's login is revoked within `ttl`. Replaces an earlier
+    /// registration of the same resource.
     ///
-    /// `release` must do no harm if the resource has another holder by then, and must not keep the broker alive.
+    /// `release` must do no harm if the resource has another holder by then, and must not keep the
+    /// broker alive.
     pub fn release_on_revocation<F: Future<Output = ()> + Send + 'static>(
         &self,
         caller: &Caller,
@@ -33,7 +38,9 @@ impl SecurityGuard {
             return;
         }
 
-        // The registration must end when the login expires. An expired token is deleted later, which would look like a revocation, although its client may have logged in with another token by then.
+        // The registration must end when the login expires. An expired token is deleted later,
+        // which would look like a revocation, although its client may have logged in with another
+        // token by then.
         let login_left_ms = self
             .login_end_ms(caller)
             .map(|end_ms| end_ms.saturating_sub(self.env.clock.wall_ms()));
@@ -90,7 +97,8 @@ impl SecurityGuard {
         }
     }
 
-    /// Releases the transactions, group memberships and leases whose holders' logins are revoked: removes each unexpired entry, and spawns its `release`.
+    /// Releases the transactions, group memberships and leases whose holders' logins are revoked:
+    /// removes each unexpired entry, and spawns its `release`.
     pub(super) fn release_revoked_resources(&self) {
         let by_principal = &mut self.held_resources.0.lock().by_principal;
         let now = self.env.clock.monotonic();

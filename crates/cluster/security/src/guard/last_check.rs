@@ -11,6 +11,7 @@ pub(super) struct LastCertificateCheck {
     pub(super) day: Option<i64>,
     /// The revoked keys whose connections it has closed.
     pub(super) revoked: Arc<SubjectsByKeyId>,
-    /// Why the security directory is not up to date. The next check tries again, and logs only another reason.
+    /// Why the security directory is not up to date. The next check tries again, and logs only
+    /// another reason.
     pub(super) failure: Option<SetupError>,
 }

@@ -1,7 +1,7 @@
 //! Checks passwords, signatures and bearer tokens, and slows down addresses that keep failing.
 //!
-//! A client learns only that its login failed; the audit log has the reason. An unknown user gets a decoy
-//! credential, so that neither the answer nor its time tells which users exist.
+//! A client learns only that its login failed; the audit log has the reason. An unknown user gets a
+//! decoy credential, so that neither the answer nor its time tells which users exist.
 
 use config::FrontEnd;
 use std::io;
@@ -48,7 +48,8 @@ impl LoginRejection {
 }
 
 impl SecurityGuard {
-    /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts against the connection rate limit of its address, which slows down guessing.
+    /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts
+    /// against the connection rate limit of its address, which slows down guessing.
     #[env::boxed]
     pub async fn log_in(
         &self,
@@ -62,8 +63,9 @@ impl SecurityGuard {
             .throttle_connection(DefaultRateLimit::RemoteAddresses, address)
             .await
         {
-            // Clients of MQTT, AMQP, NATS and added protocols are often devices, which reconnect by the thousand. Each password check
-            // takes a core for about a millisecond, so only a few of theirs run at once.
+            // Clients of MQTT, AMQP, NATS and added protocols are often devices, which reconnect by
+            // the thousand. Each password check takes a core for about a millisecond, so only a few
+            // of theirs run at once.
             let may_come_in_bursts = !matches!(
                 connection_info.front_end,
                 FrontEnd::Http | FrontEnd::RocketMq
@@ -81,7 +83,8 @@ impl SecurityGuard {
         Ok(self.finish_login("password", "", address, result).await?)
     }
 
-    /// Authenticates a client of a protocol other than Kafka by an OAuth bearer token, with the issuer that a Kafka listener for clients trusts.
+    /// Authenticates a client of a protocol other than Kafka by an OAuth bearer token, with the
+    /// issuer that a Kafka listener for clients trusts.
     #[env::boxed]
     pub async fn log_in_bearer(
         &self,
@@ -112,7 +115,9 @@ impl SecurityGuard {
             .await?)
     }
 
-    /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, as RocketMQ's clients sign theirs. The key is the [`Credential::signing_key`] of the user's SCRAM-SHA-512 credential.
+    /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, as RocketMQ's clients
+    /// sign theirs. The key is the [`Credential::signing_key`] of the user's SCRAM-SHA-512
+    /// credential.
     #[env::boxed]
     pub async fn log_in_signed(
         &self,
@@ -143,8 +148,8 @@ impl SecurityGuard {
         Some(ScramHash::Sha512.sign(self.config.token_key.as_ref()?, id.as_bytes()))
     }
 
-    /// Returns a user's credential, and the caller that a correct password proves. An unknown user gets a decoy credential and no caller,
-    /// so that the login takes the same course.
+    /// Returns a user's credential, and the caller that a correct password proves. An unknown user
+    /// gets a decoy credential and no caller, so that the login takes the same course.
     pub(super) fn look_up_credential(
         &self,
         user: &str,
@@ -171,14 +176,16 @@ impl SecurityGuard {
         )
     }
 
-    /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
+    /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that
+    /// of a real one.
     pub(super) fn decoy_credential(&self, user: &str, hash: ScramHash) -> Credential {
         let key = self.decoy_key.load();
         let salt = ScramHash::Sha256.sign(&key, user.as_bytes());
         Credential::new(hash, &key, &salt.expose()[..16], *ITERATIONS.start())
     }
 
-    /// Checks a password against the JAAS users of `listener`, and then against the user's strongest stored credential.
+    /// Checks a password against the JAAS users of `listener`, and then against the user's
+    /// strongest stored credential.
     pub(super) async fn check_password(
         &self,
         listener: Option<&ListenerState>,
@@ -197,7 +204,8 @@ impl SecurityGuard {
                 CredentialDetail::None,
             ) {
                 Ok(caller) => return Ok(caller),
-                // The JAAS entry is revoked, but a new user with this name may have the same password.
+                // The JAAS entry is revoked, but a new user with this name may have the same
+                // password.
                 Err(revocation) => jaas_rejection = Some(LoginRejection::new(user, revocation)),
             }
         }
@@ -208,7 +216,8 @@ impl SecurityGuard {
             .users()
             .get(user)
             .and_then(|credentials| credentials.keys().max().copied());
-        // An unknown user is checked against a decoy credential, so that the time taken does not tell whether the user exists.
+        // An unknown user is checked against a decoy credential, so that the time taken does not
+        // tell whether the user exists.
         let hash = strongest.unwrap_or(ScramHash::Sha512);
         let (credential, caller) = self.look_up_credential(user, hash, address);
         let password = Secret::new(password);
@@ -218,7 +227,8 @@ impl SecurityGuard {
             .map_err(|rejection| jaas_rejection.unwrap_or(rejection))
     }
 
-    /// Checks an OAuth bearer token with the issuer that `listener` trusts. The returned caller expires with the token.
+    /// Checks an OAuth bearer token with the issuer that `listener` trusts. The returned caller
+    /// expires with the token.
     pub(super) async fn check_bearer(
         &self,
         listener: Option<&ListenerState>,
@@ -246,7 +256,8 @@ impl SecurityGuard {
         Ok(caller)
     }
 
-    /// Creates the caller for a verified client certificate that maps to `user`. Fails if the policy has revoked that login. `issuers` has the issuer of each certificate in its chain.
+    /// Creates the caller for a verified client certificate that maps to `user`. Fails if the
+    /// policy has revoked that login. `issuers` has the issuer of each certificate in its chain.
     pub(super) fn authenticate_certificate(
         &self,
         user: &str,
@@ -271,7 +282,8 @@ impl SecurityGuard {
         )
     }
 
-    /// Writes the outcome of a login to the audit log. Delays a failure, twice as long for each recent failure from that address.
+    /// Writes the outcome of a login to the audit log. Delays a failure, twice as long for each
+    /// recent failure from that address.
     pub(super) async fn finish_login(
         &self,
         mechanism: &str,
@@ -306,7 +318,8 @@ impl SecurityGuard {
     }
 }
 
-/// Turns a password check into the authenticated caller, or into the reason for the audit log. `caller` is `None` for an unknown user.
+/// Turns a password check into the authenticated caller, or into the reason for the audit log.
+/// `caller` is `None` for an unknown user.
 pub(super) fn password_check_result(
     user: &str,
     caller: Option<Caller>,

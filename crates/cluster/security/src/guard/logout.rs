@@ -1,6 +1,8 @@
-//! The end of a login: its user is deleted, its logins are ended, or its token expires or is revoked.
+//! The end of a login: its user is deleted, its logins are ended, or its token expires or is
+//! revoked.
 //!
-//! The order matters: a new policy is stored first, then the count of revocations rises, and then the connections are woken.
+//! The order matters: a new policy is stored first, then the count of revocations rises, and then
+//! the connections are woken.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,7 +22,8 @@ use crate::caller::{Caller, CredentialDetail};
 /// A timer does not follow a wall clock that jumps, so it runs at most this long.
 const TIMER_MAX: Duration = Duration::from_secs(60);
 
-/// Wakes a connection when one of its logins ends. It takes no memory for logins that cannot end. One task polls it.
+/// Wakes a connection when one of its logins ends. It takes no memory for logins that cannot end.
+/// One task polls it.
 #[derive(Default)]
 pub struct LogoutWatcher(Option<Box<WatchedLogins>>);
 
@@ -34,7 +37,9 @@ struct WatchedLogins {
 }
 
 impl SecurityGuard {
-    /// The wall-clock time at which the caller's login ends, because its delegation token or OAuth token expires. `i64::MIN` if the login is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not count.
+    /// The wall-clock time at which the caller's login ends, because its delegation token or OAuth
+    /// token expires. `i64::MIN` if the login is revoked, and `None` if it has no end.
+    /// `connections.max.reauth.ms` does not count.
     pub(super) fn login_end_ms(&self, caller: &Caller) -> Option<i64> {
         let login = caller.login()?;
         let policy = self.policy.load();
@@ -55,7 +60,8 @@ impl SecurityGuard {
         }
     }
 
-    /// Whether a login is revoked, for example because its user or token was deleted. Such a caller has no permission left.
+    /// Whether a login is revoked, for example because its user or token was deleted. Such a caller
+    /// has no permission left.
     #[must_use]
     pub fn is_revoked(&self, caller: &Caller) -> bool {
         self.revocations.count.load(Ordering::Acquire) > 0
@@ -73,7 +79,8 @@ impl SecurityGuard {
         end_ms.is_none_or(|end_ms| self.env.clock.wall_ms() < end_ms)
     }
 
-    /// Whether a caller's login has neither expired nor been revoked, and the user's password is still the same. A new password has a new salt.
+    /// Whether a caller's login has neither expired nor been revoked, and the user's password is
+    /// still the same. A new password has a new salt.
     #[must_use]
     pub fn is_login_current(&self, caller: &Caller) -> bool {
         let CredentialDetail::Password { hash, salt } = caller.credential_detail() else {
@@ -97,7 +104,8 @@ impl LogoutWatcher {
         logout
     }
 
-    /// Starts to watch a caller's login for expiry and revocation, unless it is watched already. Call [`LogoutWatcher::poll`] afterwards.
+    /// Starts to watch a caller's login for expiry and revocation, unless it is watched already.
+    /// Call [`LogoutWatcher::poll`] afterwards.
     pub fn watch(&mut self, guard: &Arc<SecurityGuard>, caller: &Caller) {
         if !self.covers(caller) {
             let watched = self.0.get_or_insert_with(|| {
@@ -136,7 +144,9 @@ impl LogoutWatcher {
 }
 
 impl WatchedLogins {
-    /// Ready once one of the connection's logins has expired or been revoked, which it writes to the audit log. Checks them again only when the count of revocations has changed, or when the expiry timer fires.
+    /// Ready once one of the connection's logins has expired or been revoked, which it writes to
+    /// the audit log. Checks them again only when the count of revocations has changed, or when the
+    /// expiry timer fires.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let WatchedLogins {
             guard,

@@ -1,6 +1,7 @@
 //! The key that makes this node a member of its cluster, and the end of that membership.
 //!
-//! A removed node writes a marker file first, and then deletes its keys. A start that finds the marker ignores whatever a crash has left of them.
+//! A removed node writes a marker file first, and then deletes its keys. A start that finds the
+//! marker ignores whatever a crash has left of them.
 
 use super::SecurityGuard;
 use crate::error::SetupError;
@@ -15,7 +16,9 @@ impl SecurityGuard {
             .any(|listener| listener.is_inter_broker && listener.settings.uses_cluster_ca())
     }
 
-    /// The id of the key that this node presents to other nodes, if the cluster's own CA certifies it. `None` if the operator provides it: other nodes and services may then have the same key, so only the operator can withdraw it.
+    /// The id of the key that this node presents to other nodes, if the cluster's own CA certifies
+    /// it. `None` if the operator provides it: other nodes and services may then have the same key,
+    /// so only the operator can withdraw it.
     #[must_use]
     pub fn managed_key_id(&self) -> Option<String> {
         let listener = self
@@ -30,7 +33,8 @@ impl SecurityGuard {
             .map(|leaf| leaf.key_id.clone())
     }
 
-    /// Deletes the node's key and the CA's key from the security directory, after the node has left its cluster. The file in `cluster.authority.location` belongs to the operator, and stays.
+    /// Deletes the node's key and the CA's key from the security directory, after the node has left
+    /// its cluster. The file in `cluster.authority.location` belongs to the operator, and stays.
     pub fn delete_keys(&self) -> Result<(), SetupError> {
         // The periodic certificate check would issue a new key.
         let _check_lock = self.last_certificate_check.lock();
@@ -48,7 +52,8 @@ impl SecurityGuard {
         self.delete_keys_if_removed()
     }
 
-    /// Deletes the node's key and the CA's key from the security directory, if the marker file says that the node was removed from its cluster.
+    /// Deletes the node's key and the CA's key from the security directory, if the marker file says
+    /// that the node was removed from its cluster.
     pub(super) fn delete_keys_if_removed(&self) -> Result<(), SetupError> {
         if !self
             .env
@@ -58,7 +63,8 @@ impl SecurityGuard {
             return Ok(());
         }
 
-        // With `cluster.authority.location`, the CA's file is the operator's, even if it is in this directory.
+        // With `cluster.authority.location`, the CA's file is the operator's, even if it is in this
+        // directory.
         if self.config.authority_location.is_none() {
             self.security_dir
                 .remove(&self.env, &self.security_dir.ca_key_file())?;

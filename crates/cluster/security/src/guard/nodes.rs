@@ -1,13 +1,14 @@
 //! Decides which valid certificates belong to nodes.
 //!
-//! The cluster's own authority gives the nodes' subject to nobody else. Another authority may give one subject to many
-//! services, so a certificate needs more:
+//! The cluster's own authority gives the nodes' subject to nobody else. Another authority may give
+//! one subject to many services, so a certificate needs more:
 //!
 //! - With `cluster.node.hosts`, it names one of those hosts. Nothing else counts.
-//! - Without that setting, it has this node's subject and names the host of a member. This node trusts it as that member
-//!   anyway when it dials. Wildcards and `localhost` prove nothing, because other services have them too.
-//! - Or it is for clients, and its user is a super user. On a SASL listener, where a certificate is no login, this does not
-//!   apply to this node's own subject.
+//! - Without that setting, it has this node's subject and names the host of a member. This node
+//!   trusts it as that member anyway when it dials. Wildcards and `localhost` prove nothing,
+//!   because other services have them too.
+//! - Or it is for clients, and its user is a super user. On a SASL listener, where a certificate is
+//!   no login, this does not apply to this node's own subject.
 
 use access::principal_of;
 
@@ -26,7 +27,8 @@ impl SecurityGuard {
         let _ = self.cluster_nodes.peer_addresses.set(Box::new(addresses));
     }
 
-    /// Checks that a peer's certificate is that of a node. Otherwise returns the reason, and logs it unless it is a repetition.
+    /// Checks that a peer's certificate is that of a node. Otherwise returns the reason, and logs
+    /// it unless it is a repetition.
     pub(super) fn admit_node(
         &self,
         listener: &ListenerState,
@@ -56,7 +58,8 @@ impl SecurityGuard {
         Err(rejection)
     }
 
-    /// Fails if this node would not accept its own certificate as a node's. Nodes share their settings, so the others would reject it too.
+    /// Fails if this node would not accept its own certificate as a node's. Nodes share their
+    /// settings, so the others would reject it too.
     pub(super) fn check_own_certificate(
         &self,
         listener: &ListenerState,
@@ -80,7 +83,9 @@ impl SecurityGuard {
 
     /// Whether a verified certificate belongs to a node of this cluster.
     ///
-    /// The cluster's own CA gives the nodes' subject to nobody else. Another CA may give one subject to many services, so the certificate must then match `cluster.node.hosts`. Without that setting, it must be a super user's, or have this node's subject and the host of a node.
+    /// The cluster's own CA gives the nodes' subject to nobody else. Another CA may give one
+    /// subject to many services, so the certificate must then match `cluster.node.hosts`. Without
+    /// that setting, it must be a super user's, or have this node's subject and the host of a node.
     fn is_node_certificate(
         &self,
         listener: &ListenerState,
@@ -102,7 +107,8 @@ impl SecurityGuard {
             .principal_mapping
             .user_of(&peer.subject)
             .unwrap_or_else(|| peer.subject.clone());
-        // On a SASL listener, a certificate does not authenticate, so this node's subject must not pass as a super user.
+        // On a SASL listener, a certificate does not authenticate, so this node's subject must not
+        // pass as a super user.
         let may_pass_as_user =
             !listener.settings.protocol.has_sasl() || peer.subject != local.subject;
         (may_pass_as_user && peer.is_for_clients && self.is_super_user(&principal_of(&user)))
@@ -110,7 +116,8 @@ impl SecurityGuard {
     }
 }
 
-/// Whether the certificate names a host that matches one of `patterns`. A leading `*.` matches one label.
+/// Whether the certificate names a host that matches one of `patterns`. A leading `*.` matches one
+/// label.
 fn has_matching_host(peer: &Certificate, patterns: &[String]) -> bool {
     let covers = |pattern: &str, host: &str| match pattern.strip_prefix("*.") {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
@@ -123,7 +130,8 @@ fn has_matching_host(peer: &Certificate, patterns: &[String]) -> bool {
     })
 }
 
-/// Whether the `peer` certificate has the subject of this node's `local` one, and names one of `node_hosts`. A host such as `localhost` counts only if both certificates have the same hosts.
+/// Whether the `peer` certificate has the subject of this node's `local` one, and names one of
+/// `node_hosts`. A host such as `localhost` counts only if both certificates have the same hosts.
 fn names_cluster_node(peer: &Certificate, local: &Certificate, node_hosts: &[String]) -> bool {
     let hosts = hosts_of(peer);
     let is_specific =
@@ -134,8 +142,8 @@ fn names_cluster_node(peer: &Certificate, local: &Certificate, node_hosts: &[Str
             .any(|host| node_hosts.contains(host) && is_specific(host))
 }
 
-/// The end of the error message that suggests a value for `cluster.node.hosts`. Leaves out wildcards and names such as `localhost`, which
-/// would also match other services.
+/// The end of the error message that suggests a value for `cluster.node.hosts`. Leaves out
+/// wildcards and names such as `localhost`, which would also match other services.
 fn node_hosts_suggestion(certificate: &Certificate) -> String {
     let mut hosts = hosts_of(certificate);
     hosts.retain(|host| !host.contains('*') && !LOOPBACK_HOSTS.contains(&host.as_str()));
@@ -146,8 +154,8 @@ fn node_hosts_suggestion(certificate: &Certificate) -> String {
     }
 }
 
-/// The normalized hosts of a certificate. Leaves out the common name, because the name constraints of an intermediate authority do not
-/// apply to it.
+/// The normalized hosts of a certificate. Leaves out the common name, because the name constraints
+/// of an intermediate authority do not apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
     certificate
         .hosts

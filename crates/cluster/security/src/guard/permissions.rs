@@ -44,7 +44,8 @@ fn to_decision(outcome: AclOrDefault<'_>) -> AccessDecision {
     outcome.map_or_else(|other| other, |acl| AccessDecision::Acl(acl.clone()))
 }
 
-/// Whether the decision about a Kafka topic also holds for all MQTT topics and NATS subjects stored in it. If so, their own ACLs cannot change it.
+/// Whether the decision about a Kafka topic also holds for all MQTT topics and NATS subjects stored
+/// in it. If so, their own ACLs cannot change it.
 fn is_final(topic_decision: &AclOrDefault<'_>) -> bool {
     match topic_decision {
         Ok(acl) => !acl.allows,
@@ -56,7 +57,8 @@ fn is_final(topic_decision: &AclOrDefault<'_>) -> bool {
 }
 
 impl AccessDecision {
-    /// Decides whether a principal may do `action` on `resource`, as a broker with these settings and ACLs does.
+    /// Decides whether a principal may do `action` on `resource`, as a broker with these settings
+    /// and ACLs does.
     #[must_use]
     pub fn evaluate(
         config: &SecurityConfig,
@@ -74,7 +76,8 @@ impl AccessDecision {
         ))
     }
 
-    /// For a request that any of several permissions allows: the first decision that allows it, or else the first denial.
+    /// For a request that any of several permissions allows: the first decision that allows it, or
+    /// else the first denial.
     pub(super) fn first_allowed(decisions: impl Iterator<Item = AccessDecision>) -> AccessDecision {
         let mut first_denial = None;
         for decision in decisions {
@@ -86,7 +89,8 @@ impl AccessDecision {
         first_denial.unwrap_or(AccessDecision::NoAllowingAcl)
     }
 
-    /// Whether a principal may publish to or read at least one MQTT topic, in any of the Kafka topics that the MQTT mapping rules name.
+    /// Whether a principal may publish to or read at least one MQTT topic, in any of the Kafka
+    /// topics that the MQTT mapping rules name.
     #[must_use]
     pub fn may_use_any_mqtt_topic(
         config: &SecurityConfig,
@@ -142,7 +146,9 @@ impl fmt::Display for AccessDecision {
     }
 }
 
-/// Finds the ACL that decides whether a principal may do `action` on `resource`. `Err` is no failure: it has the decision when no ACL makes it, such as for a super user or under `allow.everyone.if.no.acl.found`.
+/// Finds the ACL that decides whether a principal may do `action` on `resource`. `Err` is no
+/// failure: it has the decision when no ACL makes it, such as for a super user or under
+/// `allow.everyone.if.no.acl.found`.
 fn find_deciding_acl<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
@@ -158,10 +164,12 @@ fn find_deciding_acl<'a>(
     }
     acls.find_deciding(principal, address, action, resource)
         .ok_or_else(|| {
-            // Internal topics, retries and traces hold every user's data, so only an explicit ACL opens them.
+            // Internal topics, retries and traces hold every user's data, so only an explicit ACL
+            // opens them.
             let needs_explicit_acl =
                 resource.exposes_internal_topic(action) || resource.reads_retry_or_trace(action);
-            // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
+            // A topic that holds copies of another topic's records is not open to a user who is
+            // kept from reading that source.
             let is_restricted = |source| {
                 let source = Resource::topic(source);
                 acls.any_covers(source)
@@ -193,7 +201,8 @@ fn find_deciding_acl<'a>(
 }
 
 impl SecurityGuard {
-    /// Decides whether `client`, a principal and its address, may do `action` on `resource`. The ACLs decide, but a topic that stores an AMQP queue can also be closed to other protocols.
+    /// Decides whether `client`, a principal and its address, may do `action` on `resource`. The
+    /// ACLs decide, but a topic that stores an AMQP queue can also be closed to other protocols.
     ///
     /// Returns the deciding ACL. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide<'a>(
@@ -229,9 +238,12 @@ impl SecurityGuard {
             .map_or(by_acls, Err)
     }
 
-    /// Decides whether `client` may publish or read an MQTT topic or `filter`, whose messages are stored in the Kafka topic `log_topic`. `client` is the principal, its address and its client id.
+    /// Decides whether `client` may publish or read an MQTT topic or `filter`, whose messages are
+    /// stored in the Kafka topic `log_topic`. `client` is the principal, its address and its client
+    /// id.
     ///
-    /// An ACL for the MQTT topic can allow it, and so can an ACL for `log_topic`. A denial of either kind wins. `Err` is no failure: it has the decision when no ACL makes it.
+    /// An ACL for the MQTT topic can allow it, and so can an ACL for `log_topic`. A denial of
+    /// either kind wins. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide_mqtt_topic<'a>(
         &self,
         acls: &'a Acls,
@@ -252,9 +264,12 @@ impl SecurityGuard {
             .map_or(topic_decision, Ok)
     }
 
-    /// Decides whether `client` may publish or read a NATS subject or `filter`, whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
+    /// Decides whether `client` may publish or read a NATS subject or `filter`, whose messages are
+    /// stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL
+    /// for all topics covers it.
     ///
-    /// An ACL for the subject decides, unless the decision about `log_topic` is final, such as a denial. `Err` is no failure: it has the decision when no ACL makes it.
+    /// An ACL for the subject decides, unless the decision about `log_topic` is final, such as a
+    /// denial. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide_nats_subject<'a>(
         &self,
         acls: &'a Acls,
@@ -274,7 +289,8 @@ impl SecurityGuard {
             .map_or(topic_decision, Ok)
     }
 
-    /// Whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic.
+    /// Whether a principal at an address may publish or read a NATS subject or filter, whose
+    /// messages are stored in the given Kafka topic.
     #[must_use]
     pub fn permits_nats_subject(
         &self,
@@ -291,7 +307,8 @@ impl SecurityGuard {
             ))
     }
 
-    /// Decides whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic. The decision has the reason.
+    /// Decides whether a principal at an address may publish or read a NATS subject or filter,
+    /// whose messages are stored in the given Kafka topic. The decision has the reason.
     #[must_use]
     pub fn explain_nats_subject(
         &self,
@@ -307,7 +324,8 @@ impl SecurityGuard {
         ))
     }
 
-    /// Whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id.
+    /// Whether a client may publish or read an MQTT topic or filter, whose messages are stored in
+    /// the given Kafka topic. `client` is the principal, its address and its client id.
     #[must_use]
     pub fn permits_mqtt_topic(
         &self,
@@ -337,7 +355,8 @@ impl SecurityGuard {
         !self.is_super_user(principal) && deciding.is_some_and(|acl| !acl.allows)
     }
 
-    /// Whether an ACL denies a principal reading the MQTT topic `name` from every address and with every client id.
+    /// Whether an ACL denies a principal reading the MQTT topic `name` from every address and with
+    /// every client id.
     #[must_use]
     pub fn hides_mqtt_topic(&self, principal: &str, name: &str) -> bool {
         !self.is_super_user(principal)
@@ -355,7 +374,8 @@ impl SecurityGuard {
         is_allowed
     }
 
-    /// Writes to the audit log that a caller was denied `action` on `resource`. The reason is `decision`, unless the caller's login is revoked.
+    /// Writes to the audit log that a caller was denied `action` on `resource`. The reason is
+    /// `decision`, unless the caller's login is revoked.
     pub fn audit_denied_decision(
         &self,
         caller: &Caller,
@@ -376,7 +396,8 @@ impl SecurityGuard {
         );
     }
 
-    /// Like [`SecurityGuard::authorize`], but writes nothing to the audit log. Use it to filter lists.
+    /// Like [`SecurityGuard::authorize`], but writes nothing to the audit log. Use it to filter
+    /// lists.
     #[must_use]
     pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         self.permits_if(caller, || {
@@ -391,7 +412,8 @@ impl SecurityGuard {
         self.is_auth_disabled() || caller.is_node() || (principal_may() && !self.is_revoked(caller))
     }
 
-    /// Whether a principal at an address has a permission. The principal may be a caller of another node.
+    /// Whether a principal at an address has a permission. The principal may be a caller of another
+    /// node.
     #[must_use]
     pub fn permits_principal(
         &self,
@@ -407,7 +429,8 @@ impl SecurityGuard {
         ))
     }
 
-    /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
+    /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP
+    /// routes need no checks.
     #[must_use]
     pub fn has_denials(&self, principal: &str) -> bool {
         !self.is_auth_disabled()
@@ -415,7 +438,8 @@ impl SecurityGuard {
             && !self.is_super_user(principal)
     }
 
-    /// The ACL that denies a principal at an address an action on a topic. What the broker does on a user's behalf needs no allowing ACL, but obeys a denying one.
+    /// The ACL that denies a principal at an address an action on a topic. What the broker does on
+    /// a user's behalf needs no allowing ACL, but obeys a denying one.
     #[must_use]
     pub fn denying_acl(
         &self,
@@ -452,7 +476,8 @@ impl SecurityGuard {
             )
     }
 
-    /// Decides whether a principal at `address` may do `action` on `resource`, with the reason. Writes nothing to the audit log.
+    /// Decides whether a principal at `address` may do `action` on `resource`, with the reason.
+    /// Writes nothing to the audit log.
     #[must_use]
     pub fn explain(
         &self,
@@ -469,7 +494,9 @@ impl SecurityGuard {
         ))
     }
 
-    /// Decides by the ACLs alone, and ignores that a topic may be reserved for an AMQP queue. Use it for a request that does not read or write the resource as a Kafka topic, such as one on the queue itself or on schemas.
+    /// Decides by the ACLs alone, and ignores that a topic may be reserved for an AMQP queue. Use
+    /// it for a request that does not read or write the resource as a Kafka topic, such as one on
+    /// the queue itself or on schemas.
     #[must_use]
     pub fn explain_acls(
         &self,
@@ -486,7 +513,9 @@ impl SecurityGuard {
         )
     }
 
-    /// Decides whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id. The decision has the reason.
+    /// Decides whether a client may publish or read an MQTT topic or filter, whose messages are
+    /// stored in the given Kafka topic. `client` is the principal, its address and its client id.
+    /// The decision has the reason.
     #[must_use]
     pub fn explain_mqtt_topic(
         &self,
@@ -507,7 +536,8 @@ impl SecurityGuard {
         self.record_denial(caller, None, [operation, subject, reason]);
     }
 
-    /// Counts a denial in the node's statistics of rejected requests, and writes it to the audit log. `texts` has the operation, its subject and the reason.
+    /// Counts a denial in the node's statistics of rejected requests, and writes it to the audit
+    /// log. `texts` has the operation, its subject and the reason.
     fn record_denial(
         &self,
         caller: &Caller,

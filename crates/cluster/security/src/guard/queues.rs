@@ -16,8 +16,9 @@ use super::permissions::AccessDecision;
 impl SecurityGuard {
     /// Starts to observe the metadata image, which tells which topics belong to AMQP queues.
     ///
-    /// The policy arrives through [`SecurityGuard::set_policy`] a moment after its change. That would be too
-    /// late here, because a new queue would be open to other protocols for that moment.
+    /// The policy arrives through [`SecurityGuard::set_policy`] a moment after its change. That
+    /// would be too late here, because a new queue would be open to other protocols for that
+    /// moment.
     pub fn observe_queues(self: &Arc<SecurityGuard>, quorum: &Quorum) {
         if !self.is_auth_disabled() {
             self.advance_image(&quorum.observe(self.clone()));
@@ -40,7 +41,9 @@ impl SecurityGuard {
         self.queue_denial(principal, Action::Read, topic).is_some()
     }
 
-    /// Denies other protocols the use of a topic that stores an AMQP queue. That applies if the queue is exclusive to one connection (has an owner), or if the topic has the config `AMQP_ONLY`. `None` if the ACLs alone decide.
+    /// Denies other protocols the use of a topic that stores an AMQP queue. That applies if the
+    /// queue is exclusive to one connection (has an owner), or if the topic has the config
+    /// `AMQP_ONLY`. `None` if the ACLs alone decide.
     pub(super) fn queue_denial(
         &self,
         principal: &str,
@@ -61,7 +64,8 @@ impl SecurityGuard {
             return None;
         }
 
-        // A super user may read any queue. But one that writes may be a producer that mistakes the topic for its own, and would hand its records to the user who declared the queue.
+        // A super user may read any queue. But one that writes may be a producer that mistakes the
+        // topic for its own, and would hand its records to the user who declared the queue.
         let is_exempt = action != Action::Write && self.is_super_user(principal);
         let is_amqp_only = || {
             let settings = image.config(&ConfigResource::Topic(topic.to_owned()));

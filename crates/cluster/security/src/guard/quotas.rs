@@ -44,7 +44,8 @@ impl SecurityGuard {
         self.quota(caller, client_id, kind).map(|(_, rate)| rate)
     }
 
-    /// Charges `amount` to the client's quota of this kind. Returns the throttle time, which is zero if it has no such quota.
+    /// Charges `amount` to the client's quota of this kind. Returns the throttle time, which is
+    /// zero if it has no such quota.
     pub fn charge(
         &self,
         caller: &Caller,
@@ -65,7 +66,9 @@ impl SecurityGuard {
         )
     }
 
-    /// The quota that applies to a client: the entity that it is counted for, and the rate per second. Nodes have none. Names are truncated, because clients choose them and they become keys of a table.
+    /// The quota that applies to a client: the entity that it is counted for, and the rate per
+    /// second. Nodes have none. Names are truncated, because clients choose them and they become
+    /// keys of a table.
     fn quota(
         &self,
         caller: &Caller,
@@ -90,7 +93,9 @@ impl SecurityGuard {
         )
     }
 
-    /// Delays a new connection as the connection rate limits of its address and of the node require. Returns false if the delay would be too long, and the connection has to be closed instead.
+    /// Delays a new connection as the connection rate limits of its address and of the node
+    /// require. Returns false if the delay would be too long, and the connection has to be closed
+    /// instead.
     pub(super) async fn throttle_connection(
         &self,
         default_limit: DefaultRateLimit,

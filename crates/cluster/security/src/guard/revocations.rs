@@ -1,4 +1,5 @@
-//! Counts the changes of the policy that may end a login, and wakes the connections that watch theirs.
+//! Counts the changes of the policy that may end a login, and wakes the connections that watch
+//! theirs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

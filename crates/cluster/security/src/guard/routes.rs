@@ -1,7 +1,8 @@
 //! Applies denials to the routes of AMQP, along which the broker passes messages on for users.
 //!
-//! A binding or an alternate exchange carries the permission of its author. So a sender who is denied a queue still reaches it if
-//! a user who may write to it has bound it. The default exchange has no author, so only the sender's own denials count there.
+//! A binding or an alternate exchange carries the permission of its author. So a sender who is
+//! denied a queue still reaches it if a user who may write to it has bound it. The default exchange
+//! has no author, so only the sender's own denials count there.
 
 use std::net::IpAddr;
 
@@ -12,7 +13,9 @@ use metadata::topology::{Hop, Route, Target, Topology, parse_table};
 use super::SecurityGuard;
 
 impl SecurityGuard {
-    /// The ACL that keeps an AMQP message of `sender` from taking one routing step (`hop`) to a queue or exchange in the virtual host `vhost`. For a binding or an alternate exchange, the denial counts only if the user who created that route is denied too.
+    /// The ACL that keeps an AMQP message of `sender` from taking one routing step (`hop`) to a
+    /// queue or exchange in the virtual host `vhost`. For a binding or an alternate exchange, the
+    /// denial counts only if the user who created that route is denied too.
     #[must_use]
     pub fn acl_denying_hop(
         &self,
@@ -36,7 +39,8 @@ impl SecurityGuard {
             Hop::Named(_) => return Some(denial),
             Hop::Binding(binding) => Route::Binding(binding.clone()),
             Hop::Alternate(exchange) => {
-                // The alternate exchange comes from the exchange's arguments, or else from a policy.
+                // The alternate exchange comes from the exchange's arguments, or else from a
+                // policy.
                 match parse_table(&exchange.arguments).get("alternate-exchange") {
                     Some(_) => Route::Exchange(exchange.name.clone()),
                     None => Route::Policy(exchange.policy.as_ref()?.name.clone()),

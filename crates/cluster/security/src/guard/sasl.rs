@@ -71,7 +71,9 @@ impl SecurityGuard {
 }
 
 impl SaslExchange {
-    /// Handles one SASL message of the client. Returns the server's reply, and either the exchange to continue or the authenticated caller. The caller's session ends at the listener's re-authentication limit at the latest.
+    /// Handles one SASL message of the client. Returns the server's reply, and either the exchange
+    /// to continue or the authenticated caller. The caller's session ends at the listener's
+    /// re-authentication limit at the latest.
     #[env::boxed]
     pub async fn step(
         mut self: Box<SaslExchange>,
@@ -142,7 +144,8 @@ impl SaslExchange {
         }
     }
 
-    /// Checks the token in a SASL/OAUTHBEARER message. The authorization identity, if there is one, must be the token's user.
+    /// Checks the token in a SASL/OAUTHBEARER message. The authorization identity, if there is one,
+    /// must be the token's user.
     async fn authenticate_bearer(&self, message: &str) -> Result<Caller, LoginRejection> {
         let (authzid, rest) = split_gs2_header(message).ok_or_else(malformed)?;
         let pairs = rest
@@ -170,7 +173,9 @@ impl SaslExchange {
         }
     }
 
-    /// Builds SCRAM's server-first message, and stores what is needed to check the client's proof. An unknown user or delegation token gets a decoy challenge, so that it cannot be told from a known one.
+    /// Builds SCRAM's server-first message, and stores what is needed to check the client's proof.
+    /// An unknown user or delegation token gets a decoy challenge, so that it cannot be told from a
+    /// known one.
     fn scram_server_first(&mut self, hash: ScramHash, client_first: ScramClientFirst) -> String {
         let (credential, caller) = if client_first.is_token {
             self.delegation_token_credential(&client_first.user, hash)
@@ -190,7 +195,9 @@ impl SaslExchange {
         challenge
     }
 
-    /// The SCRAM credential of a delegation token, and the caller that it proves. `None` if the token is unknown, has expired or relies on a CA that is no longer trusted. Its password is its secret in Base64.
+    /// The SCRAM credential of a delegation token, and the caller that it proves. `None` if the
+    /// token is unknown, has expired or relies on a CA that is no longer trusted. Its password is
+    /// its secret in Base64.
     fn delegation_token_credential(
         &self,
         id: &str,
@@ -212,7 +219,8 @@ impl SaslExchange {
             Caller::authenticated(&policy, owner, self.address, method, CredentialDetail::None)
                 .ok()?;
         caller.expires_ms = Some(token.expires_ms);
-        // The salt is that of an unknown token's decoy, so that the challenge does not tell whether the token exists.
+        // The salt is that of an unknown token's decoy, so that the challenge does not tell whether
+        // the token exists.
         Some((
             Credential::from_password(
                 hash,

@@ -11,7 +11,10 @@ use super::SecurityGuard;
 use super::permissions::AccessDecision;
 
 impl SecurityGuard {
-    /// Decides whether a principal at an address may do `action` on a subject of the schema registry. The subject's ACLs decide first. For `TOPIC-key` and `TOPIC-value`, the permissions on the topic also count: consumers and producers may read the schemas, and producers may register them.
+    /// Decides whether a principal at an address may do `action` on a subject of the schema
+    /// registry. The subject's ACLs decide first. For `TOPIC-key` and `TOPIC-value`, the
+    /// permissions on the topic also count: consumers and producers may read the schemas, and
+    /// producers may register them.
     #[must_use]
     pub fn explain_schema(
         &self,
@@ -26,7 +29,8 @@ impl SecurityGuard {
         let topic = subject
             .strip_suffix("-value")
             .or_else(|| subject.strip_suffix("-key"));
-        // ACLs for other protocols are topic ACLs whose names are invalid as topics. A client must not reach those through a subject's name.
+        // ACLs for other protocols are topic ACLs whose names are invalid as topics. A client must
+        // not reach those through a subject's name.
         let Some(topic) = topic.filter(|topic| metadata::check_topic_name(topic).is_ok()) else {
             return subject_decision;
         };
@@ -43,7 +47,8 @@ impl SecurityGuard {
             AccessDecision::NoAllowingAcl | AccessDecision::AllowedWithoutAcl
                 if !topic_actions.is_empty() => {}
             AccessDecision::AllowedWithoutAcl => topic_actions.push(action),
-            // An ACL for all topics also matches subjects; those meant for subjects begin with `@`. Check the topic too, because another ACL may deny it.
+            // An ACL for all topics also matches subjects; those meant for subjects begin with `@`.
+            // Check the topic too, because another ACL may deny it.
             AccessDecision::Acl(acl) if acl.allows && !acl.name.starts_with('@') => {
                 topic_actions.push(action);
             }

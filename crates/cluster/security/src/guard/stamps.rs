@@ -37,7 +37,10 @@ impl SecurityGuard {
         self.permits(caller, Action::Alter, Resource::CLUSTER)
     }
 
-    /// Returns a filter for a caller who is denied reading the dead-letter `topic` only because some of its records come from source topics that the caller may not read. [`SecurityGuard::permits`] denies such a caller, so only code that applies the filter serves it.
+    /// Returns a filter for a caller who is denied reading the dead-letter `topic` only because
+    /// some of its records come from source topics that the caller may not read.
+    /// [`SecurityGuard::permits`] denies such a caller, so only code that applies the filter serves
+    /// it.
     #[must_use]
     pub fn dead_letter_filter(&self, caller: &Caller, topic: &str) -> Option<DeadLetterFilter> {
         let is_filtered = !caller.is_node()

@@ -13,9 +13,12 @@ use crate::caller::{Caller, CredentialDetail};
 use crate::certificate::Certificate;
 
 impl SecurityGuard {
-    /// The key ids of the trusted CAs that have issued the caller's client certificate. A delegation token for this caller ends once one of them is no longer trusted. Empty if the caller has no certificate, and `None` if none of its CAs is trusted any more.
+    /// The key ids of the trusted CAs that have issued the caller's client certificate. A
+    /// delegation token for this caller ends once one of them is no longer trusted. Empty if the
+    /// caller has no certificate, and `None` if none of its CAs is trusted any more.
     ///
-    /// A client can add certificates to its chain, so it is unknown which CA has verified it. Therefore every trusted CA that the chain names counts.
+    /// A client can add certificates to its chain, so it is unknown which CA has verified it.
+    /// Therefore every trusted CA that the chain names counts.
     #[must_use]
     pub fn trusted_ca_keys_of(&self, caller: &Caller) -> Option<Vec<String>> {
         let CredentialDetail::Certificate { issuers } = caller.credential_detail() else {
@@ -39,7 +42,8 @@ impl SecurityGuard {
             .all(|key_id| self.trusted_ca_keys.load().contains(key_id))
     }
 
-    /// Updates the set of trusted CAs. If one has gone, ends the logins with delegation tokens that rely on it.
+    /// Updates the set of trusted CAs. If one has gone, ends the logins with delegation tokens that
+    /// rely on it.
     pub(super) fn update_trusted_cas(&self) {
         let trusted = Arc::new(trusted_ca_keys(&self.listeners));
         let previous = self.trusted_ca_keys.swap(trusted.clone());

@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnauthenticatedCounts(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// A connection that has not logged in yet. It counts towards its address's limit until this is dropped.
+/// A connection that has not logged in yet. It counts towards its address's limit until this is
+/// dropped.
 #[derive(Debug)]
 pub struct UnauthenticatedConnection(UnauthenticatedCounts, IpAddr);
 
 impl UnauthenticatedCounts {
-    /// Counts a connection that has not authenticated yet. `None` if its address already has `limit` of those.
+    /// Counts a connection that has not authenticated yet. `None` if its address already has
+    /// `limit` of those.
     pub(super) fn track(
         &self,
         address: IpAddr,

@@ -106,7 +106,8 @@ impl Listener {
         }
     }
 
-    /// Makes a pass over the files. Returns the refusal, and checks that the key has changed otherwise.
+    /// Makes a pass over the files. Returns the refusal, and checks that the key has changed
+    /// otherwise.
     fn pass(&self) -> Result<(), String> {
         let key_id = || {
             self.keyring.tls_configs.load().material.chain[0]

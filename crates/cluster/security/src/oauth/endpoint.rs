@@ -1,6 +1,8 @@
-//! The client's side of OAuth: gets bearer tokens with client credentials (RFC 6749, section 4.4), or from a file.
+//! The client's side of OAuth: gets bearer tokens with client credentials (RFC 6749, section 4.4),
+//! or from a file.
 //!
-//! The secret goes only to the server that the URL names, so no redirect is followed. No error quotes a secret or a token.
+//! The secret goes only to the server that the URL names, so no redirect is followed. No error
+//! quotes a secret or a token.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,7 +40,8 @@ pub struct OauthClient {
     pub secret: Secret,
     /// The scopes to ask for, separated by spaces.
     pub scope: Option<String>,
-    /// Whether the header has the id and the secret escaped. Kafka's clients leave that out by default.
+    /// Whether the header has the id and the secret escaped. Kafka's clients leave that out by
+    /// default.
     pub url_encodes_credentials: bool,
     /// How to check the issuer's certificate.
     pub tls: TlsSettings,
@@ -80,7 +83,8 @@ struct CachedToken {
 }
 
 impl TokenEndpoint {
-    /// Creates a source of OAuth tokens from a URL that begins with `https:`, `http:` or `file:`. Does not connect yet.
+    /// Creates a source of OAuth tokens from a URL that begins with `https:`, `http:` or `file:`.
+    /// Does not connect yet.
     pub fn new(env: &Env, url: &str, client: OauthClient) -> Result<TokenEndpoint, SetupError> {
         let cached_token = Mutex::default();
         if let Some(path) = url.strip_prefix("file:") {
@@ -117,7 +121,8 @@ impl TokenEndpoint {
         })
     }
 
-    /// Returns the cached OAuth token while a fifth of its TTL is left, and otherwise requests a new one. A file is read each time.
+    /// Returns the cached OAuth token while a fifth of its TTL is left, and otherwise requests a
+    /// new one. A file is read each time.
     #[env::boxed]
     pub async fn token(&self) -> Result<Secret, TokenError> {
         let (url, client) = match &self.source {
@@ -186,7 +191,8 @@ impl TokenEndpoint {
     }
 }
 
-/// Requests an OAuth token with the client credentials grant. Returns the status and the JSON of the response. Any other body counts as null.
+/// Requests an OAuth token with the client credentials grant. Returns the status and the JSON of
+/// the response. Any other body counts as null.
 async fn request_token(
     env: &Env,
     url: &Uri,

@@ -1,7 +1,7 @@
 //! Checks a signed JSON Web Token (RFC 7515, RFC 7519) against a set of public keys (RFC 7517).
 //!
-//! Only algorithms with public keys are known, so `none` and HMAC always fail. Claims are read only after the
-//! signature holds.
+//! Only algorithms with public keys are known, so `none` and HMAC always fail. Claims are read only
+//! after the signature holds.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -122,7 +122,8 @@ fn decode(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part.trim_end_matches('=')).ok()
 }
 
-/// Verifies a token's signature with one JSON Web Key. `None` if the key does not fit the token's `header`, or the signature is wrong.
+/// Verifies a token's signature with one JSON Web Key. `None` if the key does not fit the token's
+/// `header`, or the signature is wrong.
 fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
     let is_compatible = |field: &str| {
         key[field].is_null() || header[field].is_null() || key[field] == header[field]

@@ -1,6 +1,8 @@
-//! The open connections whose peers have shown a certificate, so that they can be closed once it no longer counts.
+//! The open connections whose peers have shown a certificate, so that they can be closed once it no
+//! longer counts.
 //!
-//! A connection holds its [`Peer`], and the list holds only a weak reference. Reads and writes never look at the list.
+//! A connection holds its [`Peer`], and the list holds only a weak reference. Reads and writes
+//! never look at the list.
 
 use std::sync::{Arc, Weak};
 
@@ -24,7 +26,8 @@ pub(crate) struct Peer {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The id of the key in its own certificate.
     pub(crate) key_id: String,
-    /// Later checks use this time, so that a certificate which merely expires does not close a connection.
+    /// Later checks use this time, so that a certificate which merely expires does not close a
+    /// connection.
     pub(crate) verified_at: UnixTime,
     /// `None` in a simulation.
     pub(crate) socket: Option<Arc<Socket>>,
@@ -39,7 +42,8 @@ impl TlsPeers {
     pub(crate) fn add(&self, peer: &Arc<Peer>) {
         let mut peers = self.0.lock();
         if peers.len() == peers.capacity() {
-            // Doubling the capacity for the open connections keeps the cost of this pass constant for each addition.
+            // Doubling the capacity for the open connections keeps the cost of this pass constant
+            // for each addition.
             peers.retain(|peer| peer.strong_count() > 0);
             let open = peers.len();
             peers.reserve(open);
@@ -47,7 +51,8 @@ impl TlsPeers {
         peers.push(Arc::downgrade(peer));
     }
 
-    /// Closes the connections of the peers for which `is_accepted` is false, and returns how many those were.
+    /// Closes the connections of the peers for which `is_accepted` is false, and returns how many
+    /// those were.
     pub(crate) fn close_rejected(&self, is_accepted: impl Fn(&Peer) -> bool) -> usize {
         let open: Vec<Arc<Peer>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let rejected = open.iter().filter(|peer| !is_accepted(peer));

@@ -1,7 +1,7 @@
 //! Decides whether a renewed certificate may replace the working one.
 //!
-//! A node does not know what its clients trust. So it refuses a certificate only for a defect that the
-//! working one does not have, and a setup that it cannot verify renews as it likes.
+//! A node does not know what its clients trust. So it refuses a certificate only for a defect that
+//! the working one does not have, and a setup that it cannot verify renews as it likes.
 
 use rustls::RootCertStore;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -30,9 +30,11 @@ enum HostMatch {
 }
 
 impl TlsMaterial {
-    /// Says why this renewed certificate must not replace the one that is `in_use`, as the end of a sentence such as "has expired". `None` if it may.
+    /// Says why this renewed certificate must not replace the one that is `in_use`, as the end of a
+    /// sentence such as "has expired". `None` if it may.
     ///
-    /// Only a defect that the old certificate lacks counts. `audience` has the host that clients expect in the certificate.
+    /// Only a defect that the old certificate lacks counts. `audience` has the host that clients
+    /// expect in the certificate.
     pub(crate) fn renewal_defect(
         &self,
         in_use: &TlsMaterial,
@@ -71,7 +73,9 @@ impl TlsMaterial {
         self.chain_defect(in_use, audience)
     }
 
-    /// Says why peers could not trace this renewed certificate to a CA although they could trace the one `in_use`: an intermediate is missing, or other nodes do not trust the issuer. `None` if nothing suggests that.
+    /// Says why peers could not trace this renewed certificate to a CA although they could trace
+    /// the one `in_use`: an intermediate is missing, or other nodes do not trust the issuer. `None`
+    /// if nothing suggests that.
     fn chain_defect(
         &self,
         in_use: &TlsMaterial,
@@ -103,7 +107,8 @@ impl TlsMaterial {
             return None;
         }
 
-        // The issuer may be left out if the old certificate needed none, or if a public CA has signed the new one directly.
+        // The issuer may be left out if the old certificate needed none, or if a public CA has
+        // signed the new one directly.
         let public_roots = system_roots();
         let needed_issuer = was_in_truststore
             || in_use.intermediates().next().is_some()
@@ -125,7 +130,8 @@ impl TlsMaterial {
             .filter(|issuer| issuer.subject != issuer.issuer)
     }
 
-    /// Whether the truststore has the first certificate of `chain`, or a CA that the chain leads to.
+    /// Whether the truststore has the first certificate of `chain`, or a CA that the chain leads
+    /// to.
     fn is_in_truststore(&self, chain: &[CertificateDer<'static>]) -> bool {
         chain
             .first()
@@ -145,7 +151,8 @@ impl TlsMaterial {
             .is_ok()
     }
 
-    /// Tells how the local certificate names `host`. The common name counts only if there are no subject alternative names.
+    /// Tells how the local certificate names `host`. The common name counts only if there are no
+    /// subject alternative names.
     fn host_match(&self, host: &str) -> HostMatch {
         let parsed = self
             .chain_der()

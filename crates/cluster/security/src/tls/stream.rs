@@ -1,7 +1,7 @@
 //! The handshakes of both sides, and the encrypted stream after them.
 //!
-//! rustls reads 4 KiB at a time. [`ReadAhead`] turns those reads into few system calls, and holds no memory while
-//! the connection is idle.
+//! rustls reads 4 KiB at a time. [`ReadAhead`] turns those reads into few system calls, and holds
+//! no memory while the connection is idle.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -95,7 +95,8 @@ pub struct Secured {
 }
 
 impl Secured {
-    /// The hash of the server's certificate, which binds a login to this connection (RFC 5929, `tls-server-end-point`).
+    /// The hash of the server's certificate, which binds a login to this connection (RFC 5929,
+    /// `tls-server-end-point`).
     ///
     /// `None` if the certificate's signature names no hash function.
     #[must_use]
@@ -104,7 +105,8 @@ impl Secured {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
 
         let id = parsed.signature_algorithm.algorithm.to_id_string();
-        // These are the OID prefixes of RSA and ECDSA signatures. The rest of the OID names the hash.
+        // These are the OID prefixes of RSA and ECDSA signatures. The rest of the OID names the
+        // hash.
         let with_rsa = id.strip_prefix("1.2.840.113549.1.1.");
         let with_ecdsa = id.strip_prefix("1.2.840.10045.4.");
         let hash = match (with_rsa, with_ecdsa) {
@@ -135,7 +137,8 @@ struct Encrypted {
 }
 
 impl Layer for Encrypted {
-    /// Ready at once if TLS or the read-ahead buffer has data, and otherwise when the socket is readable.
+    /// Ready at once if TLS or the read-ahead buffer has data, and otherwise when the socket is
+    /// readable.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (read_ahead, tls) = self.inner.get_ref();
         if tls.wants_read() && read_ahead.buffer.is_empty() {
@@ -169,7 +172,8 @@ impl AsyncRead for Encrypted {
         destination: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.inner).poll_read(context, destination)) {
-            // Many clients close without TLS's `close_notify`. Frames have lengths, so a truncated one is noticed anyway.
+            // Many clients close without TLS's `close_notify`. Frames have lengths, so a truncated
+            // one is noticed anyway.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(read),
         }
@@ -192,7 +196,9 @@ impl ReadAhead {
 }
 
 impl AsyncRead for ReadAhead {
-    /// Serves small reads from a buffer that is filled with one large read of the socket. The buffer is allocated only when the socket is readable and freed once it is empty, so that an idle connection holds no memory.
+    /// Serves small reads from a buffer that is filled with one large read of the socket. The
+    /// buffer is allocated only when the socket is readable and freed once it is empty, so that an
+    /// idle connection holds no memory.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

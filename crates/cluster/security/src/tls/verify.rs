@@ -1,5 +1,6 @@
-//! Checks the certificate of a server or a node. rustls does each check; this file chooses the roots, and whether the
-//! host has to match. It checks by itself only a certificate that is in the truststore, such as a self-signed one.
+//! Checks the certificate of a server or a node. rustls does each check; this file chooses the
+//! roots, and whether the host has to match. It checks by itself only a certificate that is in the
+//! truststore, such as a self-signed one.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ pub(super) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// Checks the expiry and the host of a certificate that is itself in the truststore. rustls would reject most self-signed certificates, because `openssl req -x509` marks them as CAs.
+    /// Checks the expiry and the host of a certificate that is itself in the truststore. rustls
+    /// would reject most self-signed certificates, because `openssl req -x509` marks them as CAs.
     fn check_trusted(
         &self,
         der: &CertificateDer<'_>,
@@ -84,7 +86,8 @@ enum OutdatedCertificate {
     NoHosts,
 }
 
-/// Replaces a verification error of rustls with a clearer one if the certificate has X.509 version 1 or no subjectAltName.
+/// Replaces a verification error of rustls with a clearer one if the certificate has X.509 version
+/// 1 or no subjectAltName.
 fn explain_outdated_certificate(der: &CertificateDer<'_>, error: Error) -> Error {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else {
         return error;
@@ -100,7 +103,8 @@ fn explain_outdated_certificate(der: &CertificateDer<'_>, error: Error) -> Error
 }
 
 impl ServerCertVerifier for ServerVerifier {
-    /// Accepts a server certificate that is itself in the truststore, or that chains to a trusted root or to the CA with the pinned fingerprint. Checks the host unless that is turned off.
+    /// Accepts a server certificate that is itself in the truststore, or that chains to a trusted
+    /// root or to the CA with the pinned fingerprint. Checks the host unless that is turned off.
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -153,7 +157,8 @@ impl ServerCertVerifier for ServerVerifier {
         verify_tls12_signature(message, leaf, signed, &self.algorithms)
     }
 
-    /// Verifies the server's handshake signature. For a certificate that is itself in the truststore, it uses only the public key.
+    /// Verifies the server's handshake signature. For a certificate that is itself in the
+    /// truststore, it uses only the public key.
     fn verify_tls13_signature(
         &self,
         message: &[u8],
@@ -175,8 +180,8 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Checks a node that dials this one. It has to present a server certificate, because every node has one, and public authorities issue no
-/// client certificates.
+/// Checks a node that dials this one. It has to present a server certificate, because every node
+/// has one, and public authorities issue no client certificates.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
@@ -188,7 +193,8 @@ impl ClientCertVerifier for NodeVerifier {
         &[]
     }
 
-    /// Verifies a connecting node's certificate as a server certificate, because every node has one, and public CAs issue no client certificates.
+    /// Verifies a connecting node's certificate as a server certificate, because every node has
+    /// one, and public CAs issue no client certificates.
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,

@@ -1,7 +1,8 @@
-//! Reaches HTTPS servers through the proxy that `HTTPS_PROXY` names, except the hosts in `NO_PROXY`.
+//! Reaches HTTPS servers through the proxy that `HTTPS_PROXY` names, except the hosts in
+//! `NO_PROXY`.
 //!
-//! The proxy only carries a tunnel, so it sees no request. Plain HTTP and loopback addresses never pass it: those are
-//! sources of credentials and other servers nearby.
+//! The proxy only carries a tunnel, so it sees no request. Plain HTTP and loopback addresses never
+//! pass it: those are sources of credentials and other servers nearby.
 
 use std::net::IpAddr;
 
@@ -21,7 +22,8 @@ const RESPONSE_BYTES_MAX: usize = 16 << 10;
 pub(super) struct Proxy(Intercept);
 
 impl Proxy {
-    /// The proxy in `HTTPS_PROXY`, if `url` is HTTPS and neither loopback nor in `NO_PROXY`. `read_variable` reads an environment variable.
+    /// The proxy in `HTTPS_PROXY`, if `url` is HTTPS and neither loopback nor in `NO_PROXY`.
+    /// `read_variable` reads an environment variable.
     pub(super) fn for_url(
         url: &Uri,
         read_variable: &dyn Fn(&str) -> Option<String>,
@@ -41,7 +43,8 @@ impl Proxy {
             return Ok(None);
         }
 
-        // The library ignores a proxy URL that it cannot parse. So check `NO_PROXY` with a placeholder, and the real URL below.
+        // The library ignores a proxy URL that it cannot parse. So check `NO_PROXY` with a
+        // placeholder, and the real URL below.
         let exceptions = Matcher::builder()
             .https("proxy")
             .no(setting("NO_PROXY").unwrap_or_default());
@@ -64,7 +67,8 @@ impl Proxy {
         Ok(env.net.run_handshake(stream, host_and_port).await?)
     }
 
-    /// Sends `CONNECT` for `target` to the proxy at the address `proxy`, and returns the stream once the tunnel is open.
+    /// Sends `CONNECT` for `target` to the proxy at the address `proxy`, and returns the stream
+    /// once the tunnel is open.
     async fn send_connect(
         &self,
         env: &Env,

@@ -29,7 +29,8 @@ const QUOTED_KEYS: [&str; 4] = [".servers", ".list", ".url", ".location"];
 /// The longest unsupported value that an error message quotes.
 const WORD_BYTES_MAX: usize = 100;
 
-/// The properties of a Kafka client. A setting that both the Java client and librdkafka have is stored under Java's key.
+/// The properties of a Kafka client. A setting that both the Java client and librdkafka have is
+/// stored under Java's key.
 #[derive(Clone, Default)]
 pub struct ClientFile {
     /// Its path, for errors.
@@ -38,7 +39,8 @@ pub struct ClientFile {
 }
 
 impl ClientFile {
-    /// Reads a properties file, and expands its references to environment variables and other files.
+    /// Reads a properties file, and expands its references to environment variables and other
+    /// files.
     pub fn read(env: &Env, path: &Path) -> Result<ClientFile, ClientSettingsError> {
         let display_path = path.display().to_string();
         let bytes = env.disk.read(path, STORE_BYTES_MAX).map_err(|error| {
@@ -47,7 +49,8 @@ impl ClientFile {
         ClientFile::parse(env, display_path, &bytes, &|name| std::env::var(name).ok())
     }
 
-    /// Parses the bytes of a client's properties file. `env_var` looks a name up in the environment.
+    /// Parses the bytes of a client's properties file. `env_var` looks a name up in the
+    /// environment.
     pub fn parse(
         env: &Env,
         display_path: String,
@@ -69,7 +72,8 @@ impl ClientFile {
         };
 
         for (key, value) in &raw_properties {
-            // A stray backslash makes the next line a part of the value. Error messages quote these values, so that could reveal a secret.
+            // A stray backslash makes the next line a part of the value. Error messages quote these
+            // values, so that could reveal a secret.
             if QUOTED_KEYS.iter().any(|suffix| key.ends_with(suffix)) && has_secret_key(value) {
                 return Err(file.error(format_args!("the line of {key} ends with a backslash")));
             }
@@ -129,7 +133,8 @@ impl ClientFile {
         Ok(())
     }
 
-    /// Fails if a key other than `security.protocol` names a TLS or SASL protocol. Call this if `security.protocol` is absent.
+    /// Fails if a key other than `security.protocol` names a TLS or SASL protocol. Call this if
+    /// `security.protocol` is absent.
     pub(super) fn require_plaintext(&self) -> Result<(), ClientSettingsError> {
         let is_secure_protocol = |value: &str| {
             SecurityProtocol::from_name(value)
@@ -147,7 +152,8 @@ impl ClientFile {
         }
     }
 
-    /// Fails if the file is for Kerberos. That is the default of Kafka's clients, so such a file need not name its mechanism.
+    /// Fails if the file is for Kerberos. That is the default of Kafka's clients, so such a file
+    /// need not name its mechanism.
     pub(super) fn reject_kerberos(&self) -> Result<(), ClientSettingsError> {
         let is_kerberos = match self.get("sasl.mechanism") {
             Some(mechanism) => mechanism.eq_ignore_ascii_case("GSSAPI"),
@@ -169,7 +175,8 @@ impl ClientFile {
         Ok(())
     }
 
-    /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.
+    /// Fails if the file names a Java login callback handler whose behaviour Walser does not
+    /// implement.
     pub(super) fn check_login_handler(&self) -> Result<(), ClientSettingsError> {
         const KEY: &str = "sasl.login.callback.handler.class";
         if self.get(KEY).is_none_or(keys::is_supported_login_handler) {
@@ -213,7 +220,8 @@ impl ClientFile {
 
     /// Builds the error for an unsupported value of `key`. `supported` lists the supported values.
     ///
-    /// The error quotes the value only if it is one word, because a stray backslash could have joined a line with a secret to it.
+    /// The error quotes the value only if it is one word, because a stray backslash could have
+    /// joined a line with a secret to it.
     pub(super) fn unsupported_value_error(
         &self,
         key: &str,

@@ -1,7 +1,8 @@
-//! The keys about security in a client's file: those that Walser reads, and those that it may ignore.
+//! The keys about security in a client's file: those that Walser reads, and those that it may
+//! ignore.
 //!
-//! Any other such key is an error. Ignoring it would give a connection that is weaker than the file asks for, or a failed login
-//! without a cause. Keys about anything else are ignored.
+//! Any other such key is an error. Ignoring it would give a connection that is weaker than the file
+//! asks for, or a failed login without a cause. Keys about anything else are ignored.
 
 /// The prefix of the keys for the schema registry. The keys for its credentials may omit it.
 pub(super) const REGISTRY_PREFIX: &str = "schema.registry.";
@@ -75,7 +76,8 @@ const USED_REGISTRY_KEYS: [&str; 4] = [
     "bearer.auth.token",
 ];
 
-/// Prefixes of keys that have no effect here: formats that Walser detects by itself, Java's providers, timings, and the settings of servers or of mechanisms that the file does not choose.
+/// Prefixes of keys that have no effect here: formats that Walser detects by itself, Java's
+/// providers, timings, and the settings of servers or of mechanisms that the file does not choose.
 const IGNORED_PREFIXES: [&str; 28] = [
     "enable.sasl.oauthbearer.unsecure.jwt",
     "sasl.enabled.mechanisms",
@@ -130,7 +132,8 @@ pub(super) enum Server {
     Registry,
 }
 
-/// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry always begins with [`REGISTRY_PREFIX`].
+/// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry
+/// always begins with [`REGISTRY_PREFIX`].
 pub(super) fn java_name(key: &str) -> String {
     let (server, bare_key) = split_server(key);
     let name = ALIASES
@@ -143,7 +146,8 @@ pub(super) fn java_name(key: &str) -> String {
     }
 }
 
-/// Whether these keys come from a librdkafka properties file: one is specific to librdkafka, and none needs Java's escapes.
+/// Whether these keys come from a librdkafka properties file: one is specific to librdkafka, and
+/// none needs Java's escapes.
 pub(super) fn is_librdkafka_file<'a>(mut keys: impl Iterator<Item = &'a String> + Clone) -> bool {
     const LIBRDKAFKA_KEYS: [&str; 4] = [
         "sasl.username",
@@ -199,7 +203,8 @@ pub(super) enum AllowedValues<'a> {
     Nothing(&'a str),
 }
 
-/// The values that `key` may have in a connection to `server`. Keys for the other server may have any value.
+/// The values that `key` may have in a connection to `server`. Keys for the other server may have
+/// any value.
 pub(super) fn allowed_values(key: &str, server: Server) -> AllowedValues<'_> {
     let (key_server, bare_key) = split_server(key);
     if key_server != server || is_used(key) || has_any_prefix(bare_key, &IGNORED_PREFIXES) {

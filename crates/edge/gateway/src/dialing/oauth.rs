@@ -1,4 +1,5 @@
-//! The login with OAUTHBEARER, in the settings of Kafka's Java client, of Strimzi's handler, or of librdkafka.
+//! The login with OAUTHBEARER, in the settings of Kafka's Java client, of Strimzi's handler, or of
+//! librdkafka.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ impl TokenSource for Endpoint {
     }
 }
 
-/// Builds the credentials for OAUTHBEARER. If the file names no token endpoint, its access token or else `password` is the token.
+/// Builds the credentials for OAUTHBEARER. If the file names no token endpoint, its access token or
+/// else `password` is the token.
 pub(super) fn oauth_credentials(
     env: &Env,
     file: &ClientFile,
@@ -125,7 +127,8 @@ fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsErr
     })
 }
 
-/// Collects the SASL extensions, as names and values, from the JAAS options and from `sasl.oauthbearer.extensions`.
+/// Collects the SASL extensions, as names and values, from the JAAS options and from
+/// `sasl.oauthbearer.extensions`.
 fn sasl_extensions(file: &ClientFile) -> Vec<(String, String)> {
     let mut extensions = Vec::new();
     for (option, value) in file.jaas_options() {

@@ -1,6 +1,8 @@
-//! Fills in `${env:NAME}`, `${file:PATH:KEY}` and `${dir:PATH:NAME}`, as Kafka's config providers do.
+//! Fills in `${env:NAME}`, `${file:PATH:KEY}` and `${dir:PATH:NAME}`, as Kafka's config providers
+//! do.
 //!
-//! These three need no `config.providers`. That setting can give them other names. Any other text in `${…}` stays as it is.
+//! These three need no `config.providers`. That setting can give them other names. Any other text
+//! in `${…}` stays as it is.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +19,8 @@ enum Provider {
     Directory,
 }
 
-/// Replaces each `${provider:argument}` in `value`. `entries` are all properties of the file, and `env_var` reads the environment.
+/// Replaces each `${provider:argument}` in `value`. `entries` are all properties of the file, and
+/// `env_var` reads the environment.
 ///
 /// The error continues a sentence that begins with the key of `value`.
 pub(super) fn expand(
@@ -50,7 +53,8 @@ pub(super) fn expand(
     Ok(expanded + rest)
 }
 
-/// Finds the config provider with this name. `None` if the name is not a provider, and an error if its class is unsupported.
+/// Finds the config provider with this name. `None` if the name is not a provider, and an error if
+/// its class is unsupported.
 fn find_provider(
     name: &str,
     entries: &BTreeMap<String, String>,

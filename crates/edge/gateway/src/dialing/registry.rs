@@ -34,7 +34,8 @@ impl ClientFile {
         self.get("schema.registry.url")?.split(',').next()
     }
 
-    /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names no registry.
+    /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names
+    /// no registry.
     pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, ClientSettingsError> {
         let Some(url) = self.registry_url() else {
             return Ok(None);

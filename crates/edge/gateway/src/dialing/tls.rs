@@ -10,7 +10,8 @@ use env::Env;
 use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
-/// Reads the TLS settings from the `ssl.*` keys that begin with `prefix`, and loads the client's PEM key and certificate.
+/// Reads the TLS settings from the `ssl.*` keys that begin with `prefix`, and loads the client's
+/// PEM key and certificate.
 pub(super) fn read_settings(
     env: &Env,
     file: &ClientFile,

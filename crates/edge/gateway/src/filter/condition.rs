@@ -24,7 +24,8 @@ pub(crate) enum Filter {
     /// The first operand equals one of the others.
     In(Box<Filter>, Vec<Filter>),
     Compare(Box<Filter>, Ordering, Box<Filter>),
-    /// `CONTAINS`, `STARTSWITH` or `ENDSWITH` with a substring. The flag is false for the negated form. The result is never unknown.
+    /// `CONTAINS`, `STARTSWITH` or `ENDSWITH` with a substring. The flag is false for the negated
+    /// form. The result is never unknown.
     Substring(Box<Filter>, TextPosition, String, bool),
     Like(Box<Filter>, Like),
     /// Arithmetic with `+`, `-`, `*` or `/`.
@@ -59,7 +60,8 @@ impl Filter {
         self.evaluate_condition(message) == Some(true)
     }
 
-    /// Evaluates the filter as a condition in three-valued logic, where `None` is unknown. A bare string is always false.
+    /// Evaluates the filter as a condition in three-valued logic, where `None` is unknown. A bare
+    /// string is always false.
     fn evaluate_condition(&self, message: &dyn Source) -> Option<bool> {
         let value = self.evaluate(message);
         (value != Value::Null).then(|| value == Value::Boolean(true))
@@ -98,7 +100,8 @@ impl Filter {
             Filter::IsNull(inner) => Some(inner.evaluate(message) == Value::Null),
             Filter::In(left, candidates) => {
                 let left_value = left.evaluate(message);
-                // A JMS property is typed, so it never equals a string unless it is a string itself.
+                // A JMS property is typed, so it never equals a string unless it is a string
+                // itself.
                 let is_type_mismatch = |side: &Filter, value: &Value<'_>, other: &Value<'_>| {
                     matches!((side, other), (Filter::Property(_), Value::Text(_)))
                         && !matches!(value, Value::Text(_) | Value::Null)
@@ -131,7 +134,8 @@ impl Filter {
     }
 }
 
-/// SQL's three-valued AND, where `None` is unknown: false if any operand is false, else unknown if any is unknown, else true.
+/// SQL's three-valued AND, where `None` is unknown: false if any operand is false, else unknown if
+/// any is unknown, else true.
 fn three_valued_and(operands: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(true);
     for operand in operands {
@@ -144,7 +148,8 @@ fn three_valued_and(operands: impl Iterator<Item = Option<bool>>) -> Option<bool
     result
 }
 
-/// SQL's three-valued OR, where `None` is unknown: true if any operand is true, else unknown if any is unknown, else false.
+/// SQL's three-valued OR, where `None` is unknown: true if any operand is true, else unknown if any
+/// is unknown, else false.
 fn three_valued_or(operands: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(false);
     for operand in operands {
@@ -168,10 +173,12 @@ impl TextPosition {
 }
 
 impl Value<'_> {
-    /// Tests two values for equality. `None` is unknown. Properties are strings, and are coerced to the type of the other value.
+    /// Tests two values for equality. `None` is unknown. Properties are strings, and are coerced to
+    /// the type of the other value.
     fn equals(&self, other: &Value<'_>) -> Option<bool> {
         match (self, other) {
-            // A null on the left equals another null, and is unknown against anything else. Mixed types follow Apache's `rocketmq-filter`, not SQL.
+            // A null on the left equals another null, and is unknown against anything else. Mixed
+            // types follow Apache's `rocketmq-filter`, not SQL.
             (Value::Null, other) => (*other == Value::Null).then_some(true),
             (Value::Text(text), Value::Boolean(boolean))
             | (Value::Boolean(boolean), Value::Text(text)) => {
@@ -184,7 +191,8 @@ impl Value<'_> {
         }
     }
 
-    /// Applies an arithmetic `operator`, on integers if both operands are integers. `None` if an operand is not a number, or if integer arithmetic overflows or divides by zero.
+    /// Applies an arithmetic `operator`, on integers if both operands are integers. `None` if an
+    /// operand is not a number, or if integer arithmetic overflows or divides by zero.
     fn apply_arithmetic(&self, operator: &str, other: &Value<'_>) -> Option<Value<'static>> {
         if let Some((left, right)) = self.as_integer().zip(other.as_integer()) {
             return match operator {

@@ -1,13 +1,15 @@
 //! The patterns of `LIKE`: `_` stands for one character, and `%` for any number.
 
-/// A parsed `LIKE` pattern: the pieces between the `%` signs. In a piece, `None` matches any character.
+/// A parsed `LIKE` pattern: the pieces between the `%` signs. In a piece, `None` matches any
+/// character.
 #[derive(Clone, Debug)]
 pub(crate) struct Like {
     pieces: Vec<Vec<Option<char>>>,
 }
 
 impl Like {
-    /// Parses a `LIKE` pattern, in which `%` matches any text and `_` any character. The character after `escape` is literal.
+    /// Parses a `LIKE` pattern, in which `%` matches any text and `_` any character. The character
+    /// after `escape` is literal.
     pub(super) fn new(pattern: &str, escape: Option<char>) -> Like {
         let mut pieces = Vec::new();
         let mut piece = Vec::new();
@@ -27,7 +29,8 @@ impl Like {
 
     /// Whether the pattern matches all of `text`.
     ///
-    /// The pieces are the parts of the pattern between its `%` signs. Each takes its leftmost match, so there is no backtracking.
+    /// The pieces are the parts of the pattern between its `%` signs. Each takes its leftmost
+    /// match, so there is no backtracking.
     pub(super) fn matches(&self, text: &str) -> bool {
         let piece_matches = |piece: &[Option<char>], text: &[char]| {
             piece.len() == text.len()

@@ -1,7 +1,7 @@
 //! Parses the subsets of SQL-92 that RocketMQ and JMS have, by recursive descent.
 //!
-//! It differs from Apache's parser where that misreads a filter in silence: `NOT a = 1` is `NOT (a = 1)` and not
-//! `(NOT a) = 1`, and text after the condition is an error.
+//! It differs from Apache's parser where that misreads a filter in silence: `NOT a = 1` is
+//! `NOT (a = 1)` and not `(NOT a) = 1`, and text after the condition is an error.
 
 use std::cmp::Ordering::{self, Greater, Less};
 
@@ -72,7 +72,8 @@ fn require_condition(filter: Filter) -> Result<Filter> {
         .map(|()| filter)
 }
 
-/// Builds the test that `left` compares to `right` as `ordering`. Fails unless both operands can be numbers.
+/// Builds the test that `left` compares to `right` as `ordering`. Fails unless both operands can be
+/// numbers.
 fn build_comparison(left: &Filter, ordering: Ordering, right: Filter) -> Result<Filter> {
     let may_be_number = |operand: &Filter| {
         matches!(
@@ -112,7 +113,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses one or more operands with `separator` between them. Returns a single operand as it is, and combines several with `combine`.
+    /// Parses one or more operands with `separator` between them. Returns a single operand as it
+    /// is, and combines several with `combine`.
     fn parse_logical_chain(
         &mut self,
         separator: &str,
@@ -129,7 +131,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses a comparison with any number of `NOT`s before it. `depth` is the nesting so far, which is limited.
+    /// Parses a comparison with any number of `NOT`s before it. `depth` is the nesting so far,
+    /// which is limited.
     fn parse_negation(&mut self, depth: usize) -> Result<Filter> {
         if self.consume_if("NOT") {
             let operand = require_condition(self.parse_negation(increment_depth(depth)?)?)?;
@@ -169,7 +172,8 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    /// Parses a sum, followed by any number of `<`, `>`, `<=`, `>=`, `BETWEEN`, `IN`, `LIKE` or substring tests.
+    /// Parses a sum, followed by any number of `<`, `>`, `<=`, `>=`, `BETWEEN`, `IN`, `LIKE` or
+    /// substring tests.
     fn parse_comparison(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.parse_sum(depth)?;
         loop {
@@ -240,7 +244,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses a left-associative chain of operands with these arithmetic `operators`. Only JMS has arithmetic.
+    /// Parses a left-associative chain of operands with these arithmetic `operators`. Only JMS has
+    /// arithmetic.
     fn parse_arithmetic_chain(
         &mut self,
         operators: [&'static str; 2],
@@ -262,7 +267,8 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    /// Parses a property, a constant, a unary operator with its operand, or a condition in parentheses.
+    /// Parses a property, a constant, a unary operator with its operand, or a condition in
+    /// parentheses.
     fn parse_operand(&mut self, depth: usize) -> Result<Filter> {
         let (token, rest) = self.tokens.pop().unzip();
         Ok(match token {

@@ -1,4 +1,5 @@
-//! The properties of a message as a filter sees them: those of its producer, and those that Apache's broker adds.
+//! The properties of a message as a filter sees them: those of its producer, and those that
+//! Apache's broker adds.
 
 use std::borrow::Cow;
 
@@ -20,7 +21,8 @@ pub(crate) struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// The value of a RocketMQ message property: the last header with this name, or else a system property derived from the record.
+    /// The value of a RocketMQ message property: the last header with this name, or else a system
+    /// property derived from the record.
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'a, str>> {
         let record = self.entry.record();
         let last_header = |name: &str| header_values(record, name).last();
@@ -30,7 +32,8 @@ impl<'a> Properties<'a> {
 
         last_header(name).or_else(|| match name {
             "KEYS" => {
-                // A record without RocketMQ's id header comes from another protocol, and its record key counts as one of its keys.
+                // A record without RocketMQ's id header comes from another protocol, and its record
+                // key counts as one of its keys.
                 let kafka_key = record
                     .key
                     .filter(|_| last_header(ID_HEADER).is_none())

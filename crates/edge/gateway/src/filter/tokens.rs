@@ -32,7 +32,8 @@ pub(super) enum Token<'a> {
     Constant(Value<'static>),
 }
 
-/// Splits a filter into tokens, and skips comments. Each token comes with the text from its start on, for error messages.
+/// Splits a filter into tokens, and skips comments. Each token comes with the text from its start
+/// on, for error messages.
 pub(super) fn tokenize(mut rest: &str, dialect: Dialect) -> Result<Vec<(Token<'_>, &str)>> {
     let mut tokens = Vec::new();
     loop {
@@ -73,7 +74,8 @@ pub(super) fn expected_error(what: &str, rest: &str) -> Error {
 
 /// Reads the first token if JMS has its own rule for it, and returns it with the remaining text.
 ///
-/// JMS has two more operators and two more keywords. A name ends at an operator, and may stand in double quotes.
+/// JMS has two more operators and two more keywords. A name ends at an operator, and may stand in
+/// double quotes.
 fn read_jms_token(text: &str) -> Option<(Token<'_>, &str)> {
     if let Some(operator) = ["*", "/"]
         .into_iter()
@@ -124,7 +126,8 @@ fn read_token(text: &str) -> Result<(Token<'_>, &str)> {
     }
 }
 
-/// Reads a string literal, and returns it with the remaining text. Two quotes in a row stand for one. `None` if it is not closed.
+/// Reads a string literal, and returns it with the remaining text. Two quotes in a row stand for
+/// one. `None` if it is not closed.
 fn read_string_literal(mut rest: &str) -> Option<(Token<'_>, &str)> {
     let mut pieces = Vec::new();
     while let Some(inside) = rest.strip_prefix('\'') {
@@ -137,7 +140,8 @@ fn read_string_literal(mut rest: &str) -> Option<(Token<'_>, &str)> {
 
 /// Reads a keyword or a property name, and returns it with the remaining text.
 ///
-/// Unlike in Apache RocketMQ, a name can contain `.`, `-` and `+`, as Kafka header names often do. It ends at `--`, which starts a comment.
+/// Unlike in Apache RocketMQ, a name can contain `.`, `-` and `+`, as Kafka header names often do.
+/// It ends at `--`, which starts a comment.
 fn read_word(text: &str) -> (Token<'_>, &str) {
     let is_identifier_char =
         |character: char| character.is_alphanumeric() || "_$".contains(character);

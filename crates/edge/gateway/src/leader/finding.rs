@@ -15,7 +15,8 @@ use crate::stored::{FIRST_DELIVERY, Response, StoredRecord};
 impl RequestHandler {
     /// Runs one step of a search by key or id in a partition that this node leads.
     ///
-    /// The response's `offset` is the new bound of the range to search. `is_early` says that the step has reached its byte limit.
+    /// The response's `offset` is the new bound of the range to search. `is_early` says that the
+    /// step has reached its byte limit.
     pub(super) async fn search_partition(
         self: Arc<RequestHandler>,
         request: SearchStep,
@@ -56,7 +57,8 @@ impl RequestHandler {
                         .term
                         .matches_record(record, || (encoded_offset == Some(offset)).then(derive_id))
                 };
-                // A delayed record's id encodes the offset of the original. The key index lacks the delivered copy, so scan instead.
+                // A delayed record's id encodes the offset of the original. The key index lacks the
+                // delivered copy, so scan instead.
                 let may_be_delayed = encoded_offset.is_some() && partition.delays_delivery();
                 let index_key = query.term.index_key().filter(|_| !may_be_delayed);
                 let times = query.times.clone();

@@ -22,9 +22,11 @@ impl RequestHandler {
             .leader_partition(id.number)?)
     }
 
-    /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The response's `offset` is the next to read.
+    /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The
+    /// response's `offset` is the next to read.
     ///
-    /// If `from` is outside the log, the response has no records, and its `offset` is the log's start (with `is_early` set) or its end.
+    /// If `from` is outside the log, the response has no records, and its `offset` is the log's
+    /// start (with `is_early` set) or its end.
     pub(super) async fn read_committed(
         self: Arc<RequestHandler>,
         Read {
@@ -58,7 +60,8 @@ impl RequestHandler {
                 {
                     return Ok(end.into());
                 }
-                // The offset may come from a newer leader that this node does not know yet, so wait for the metadata and retry.
+                // The offset may come from a newer leader that this node does not know yet, so wait
+                // for the metadata and retry.
                 Err(PartitionReadError::OutOfRange { .. }) => {
                     sleep(METADATA_PROPAGATION_TIME).await;
                     has_waited_for_metadata = true;

@@ -56,7 +56,8 @@ impl RequestHandler {
             group_id: group.to_string(),
             member_id: String::new(),
             instance_id: None,
-            // With no member id and generation -1, Kafka's coordinator takes the commit of a client that is not a member.
+            // With no member id and generation -1, Kafka's coordinator takes the commit of a client
+            // that is not a member.
             generation: -1,
             retention_ms: None,
             knows_member_epochs: true,

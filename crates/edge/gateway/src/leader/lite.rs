@@ -1,6 +1,8 @@
-//! Serves the consumers of RocketMQ's lite topics at a leader. Each lite topic is a key that is read like a group of its own.
+//! Serves the consumers of RocketMQ's lite topics at a leader. Each lite topic is a key that is
+//! read like a group of its own.
 //!
-//! Requests look in all partitions, because adding partitions moves a lite topic and leaves its old messages behind.
+//! Requests look in all partitions, because adding partitions moves a lite topic and leaves its old
+//! messages behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,8 @@ use crate::error::Result;
 use crate::request::{KeySeekTarget, LeaseSource, Position};
 use crate::stored::{Response, TopicAndPartition};
 
-/// A lease request returns what it has after this time. Otherwise its caller would time out and lose the messages.
+/// A lease request returns what it has after this time. Otherwise its caller would time out and
+/// lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// A wait looks at all lite topics of its client after each append, so it pauses in between.
@@ -26,7 +29,8 @@ const RESCAN_BACKOFF: Duration = Duration::from_millis(5);
 impl RequestHandler {
     /// Lists the queues that may have unconsumed messages for a consumer of RocketMQ lite topics.
     ///
-    /// A lite topic is one record key within a topic. The consumer's group has a separate queue for each key and partition, which is named like a group.
+    /// A lite topic is one record key within a topic. The consumer's group has a separate queue for
+    /// each key and partition, which is named like a group.
     pub(super) async fn queues_with_backlog(
         &self,
         source: &LeaseSource,
@@ -53,7 +57,8 @@ impl RequestHandler {
         Ok(queues)
     }
 
-    /// Leases up to `max_count` messages from the per-key queues of a consumer's RocketMQ lite topics, within limits on bytes and time.
+    /// Leases up to `max_count` messages from the per-key queues of a consumer's RocketMQ lite
+    /// topics, within limits on bytes and time.
     ///
     /// The error of one queue is returned only if no message was leased.
     pub(super) async fn lease_from_lite_topics(
@@ -112,7 +117,8 @@ impl RequestHandler {
         }
     }
 
-    /// Waits until one of a consumer's RocketMQ lite topics may have messages. Lists their queues again after each append.
+    /// Waits until one of a consumer's RocketMQ lite topics may have messages. Lists their queues
+    /// again after each append.
     pub(super) async fn wait_for_lite_topics(&self, source: LeaseSource) -> Result<Response> {
         loop {
             let mut high_watermarks = Vec::new();
@@ -141,7 +147,9 @@ impl RequestHandler {
         }
     }
 
-    /// Moves a group's position for one record key (a RocketMQ lite topic) to `start`: a position in the log, an offset, or a number of messages before the end. The response has the new offset.
+    /// Moves a group's position for one record key (a RocketMQ lite topic) to `start`: a position
+    /// in the log, an offset, or a number of messages before the end. The response has the new
+    /// offset.
     pub(super) async fn seek_key(
         &self,
         topic_partition: TopicAndPartition,

@@ -25,7 +25,8 @@ use crate::stored::{FIRST_DELIVERY, Response, StoredRecord, TopicAndPartition};
 struct MessageSelector {
     topic: Arc<str>,
     filter: Filter,
-    /// Whether messages are ordered by their record key too, and not only by an explicit message group.
+    /// Whether messages are ordered by their record key too, and not only by an explicit message
+    /// group.
     orders_by_record_key: bool,
 }
 
@@ -58,7 +59,8 @@ impl RequestHandler {
             .map_err(|error| Kind::Busy.error(error))
     }
 
-    /// Leases up to `max_count` messages that match `filter` to a consumer. Does not wait for messages.
+    /// Leases up to `max_count` messages that match `filter` to a consumer. Does not wait for
+    /// messages.
     ///
     /// The response has `is_early` set if a queue that must be read first is still loading.
     pub(super) async fn lease_messages(
@@ -101,7 +103,9 @@ impl RequestHandler {
         })
     }
 
-    /// Reads the messages that a consumer still holds under `lease_token` again, without a new lease. A consumer of RocketMQ lite topics has one queue for each, so all of those are searched.
+    /// Reads the messages that a consumer still holds under `lease_token` again, without a new
+    /// lease. A consumer of RocketMQ lite topics has one queue for each, so all of those are
+    /// searched.
     pub(super) async fn reread_leased(
         &self,
         source: LeaseSource,
@@ -125,7 +129,8 @@ impl RequestHandler {
         Ok(Response::from(leased))
     }
 
-    /// Waits until one of the requested partitions has records at its fetch offset. Returns false after a timeout.
+    /// Waits until one of the requested partitions has records at its fetch offset. Returns false
+    /// after a timeout.
     pub(super) async fn await_records(
         self: Arc<RequestHandler>,
         request: AwaitRecords,
@@ -141,7 +146,8 @@ impl RequestHandler {
             loop {
                 let mut high_watermarks = Vec::new();
                 for &(partition_index, offset) in &fetch_offsets {
-                    // A bad partition or offset also ends the wait. The caller's next fetch reports the error.
+                    // A bad partition or offset also ends the wait. The caller's next fetch reports
+                    // the error.
                     let Ok(partition) = topic.leader_partition(partition_index) else {
                         return;
                     };
@@ -151,7 +157,8 @@ impl RequestHandler {
                     } else {
                         high_watermark
                     };
-                    // Keep waiting only if the offset is at the end, or among records that an open transaction hides.
+                    // Keep waiting only if the offset is at the end, or among records that an open
+                    // transaction hides.
                     if !(visible_end.0..=high_watermark.0).contains(&offset) {
                         return;
                     }
@@ -203,7 +210,8 @@ impl RequestHandler {
         Ok(Response::default())
     }
 
-    /// Reads committed messages that match the request's filter, and waits for the first. Also returns the next offset to read.
+    /// Reads committed messages that match the request's filter, and waits for the first. Also
+    /// returns the next offset to read.
     pub(crate) async fn read_filtered(&self, request: Pull) -> Result<PullResult> {
         let Pull {
             topic_partition,
@@ -278,7 +286,9 @@ impl RequestHandler {
         }
     }
 
-    /// Reads committed messages that match the request's filter, and waits for the first. The response's `offset` is the next to read. Fails if the requested offset is beyond the end of the log.
+    /// Reads committed messages that match the request's filter, and waits for the first. The
+    /// response's `offset` is the next to read. Fails if the requested offset is beyond the end of
+    /// the log.
     pub(super) async fn pull(&self, request: Pull) -> Result<Response> {
         let requested_offset = request.offset;
         let PullResult {
@@ -297,7 +307,8 @@ impl RequestHandler {
         })
     }
 
-    /// Resolves a position (start, end or timestamp) to an offset. A timestamp after the last record gives the end.
+    /// Resolves a position (start, end or timestamp) to an offset. A timestamp after the last
+    /// record gives the end.
     ///
     /// `AfterWritten` and `WrittenSince` also count the records of open transactions.
     pub(super) async fn resolve_offset(

@@ -17,7 +17,8 @@ fn producer_of(producer: i64, epoch: i16) -> Producer {
     }
 }
 
-/// Maps an error of the transaction coordinator to the gateway's. Any other permanent error means that the transaction is over (`Ended`).
+/// Maps an error of the transaction coordinator to the gateway's. Any other permanent error means
+/// that the transaction is over (`Ended`).
 fn to_gateway_error(error: TransactionError) -> Error {
     match error {
         _ if error.is_retriable() => unavailable(error),
@@ -29,7 +30,8 @@ fn to_gateway_error(error: TransactionError) -> Error {
 }
 
 impl RequestHandler {
-    /// Performs one step of a transaction, as its coordinator or as the leader of one of its partitions.
+    /// Performs one step of a transaction, as its coordinator or as the leader of one of its
+    /// partitions.
     pub(super) async fn handle_transaction_step(
         self: Arc<RequestHandler>,
         step: TransactionStep,
@@ -90,7 +92,8 @@ impl RequestHandler {
         Ok(StepOutcome::Done)
     }
 
-    /// Checks that a partition accepts writes, without writing: it has disk space and enough replicas, and they acknowledge its log end.
+    /// Checks that a partition accepts writes, without writing: it has disk space and enough
+    /// replicas, and they acknowledge its log end.
     async fn check_writable(&self, topic_partition: &TopicAndPartition) -> Result<()> {
         let partition = self.leader_partition(topic_partition)?;
         Kind::Unavailable.ensure(

@@ -1,4 +1,5 @@
-//! Serves the requests of producers at the leader of a partition. Each request completes when all in-sync replicas have its effect.
+//! Serves the requests of producers at the leader of a partition. Each request completes when all
+//! in-sync replicas have its effect.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ use crate::request::ConditionalAppend;
 use crate::stored::{FIRST_DELIVERY, Response, StoredRecord, TopicAndPartition};
 
 impl RequestHandler {
-    /// Appends a batch, and waits for all in-sync replicas. `topic_id` guards against another topic with the same name.
+    /// Appends a batch, and waits for all in-sync replicas. `topic_id` guards against another topic
+    /// with the same name.
     pub(super) async fn append(
         &self,
         topic_partition: TopicAndPartition,
@@ -28,7 +30,8 @@ impl RequestHandler {
         delivery: Delivery,
         kind: AppendKind,
     ) -> Result<Response> {
-        // Skip validation for a duplicate, because the topic's schema rules may have changed since it was stored.
+        // Skip validation for a duplicate, because the topic's schema rules may have changed since
+        // it was stored.
         let duplicate = self.find_duplicate(&topic_partition, &batch);
         if duplicate.is_none() {
             self.validate_schemas(&topic_partition, &batch).await?;
@@ -78,7 +81,8 @@ impl RequestHandler {
         })
     }
 
-    /// Builds the response to a duplicate batch. A client's retry has a later timestamp than the original, so this reads the stored one.
+    /// Builds the response to a duplicate batch. A client's retry has a later timestamp than the
+    /// original, so this reads the stored one.
     async fn duplicate_response(
         &self,
         partition: &Arc<Partition>,
@@ -100,7 +104,8 @@ impl RequestHandler {
         }
     }
 
-    /// If a batch has an idempotency key and is already in the log, returns the stored batch and the current leader epoch.
+    /// If a batch has an idempotency key and is already in the log, returns the stored batch and
+    /// the current leader epoch.
     fn find_duplicate(
         &self,
         topic_partition: &TopicAndPartition,
@@ -121,9 +126,11 @@ impl RequestHandler {
         has_same_sequences.then_some((stored, epoch))
     }
 
-    /// The record count of each batch that earlier attempts with the request's idempotency key have stored in a partition. A retry uses them to form the same batches.
+    /// The record count of each batch that earlier attempts with the request's idempotency key have
+    /// stored in a partition. A retry uses them to form the same batches.
     ///
-    /// Each batch has a producer id that is derived from the key and the batch's index. The search stops at the first one that is missing.
+    /// Each batch has a producer id that is derived from the key and the batch's index. The search
+    /// stops at the first one that is missing.
     pub(super) fn find_batches(&self, request: &FindBatches) -> Result<Vec<usize>> {
         let partition = self.leader_partition(&request.partition)?;
         Kind::Unavailable.ensure(partition.is_leader(), "the partition has another leader")?;
@@ -138,7 +145,8 @@ impl RequestHandler {
         Ok(record_counts.collect())
     }
 
-    /// Appends a batch unless a record with the same key (and header) exists at or after offset `from`. Returns that conflicting record.
+    /// Appends a batch unless a record with the same key (and header) exists at or after offset
+    /// `from`. Returns that conflicting record.
     ///
     /// Waits until the in-sync replicas have the batch or the conflicting record.
     pub(super) async fn append_unless_conflict(
@@ -197,7 +205,8 @@ impl RequestHandler {
 
     /// Stores a RocketMQ half message, which stays invisible until its transaction commits.
     ///
-    /// `check_after_ms` is the time until the broker asks the producer for the outcome. A retry first looks for a copy that an earlier attempt has stored.
+    /// `check_after_ms` is the time until the broker asks the producer for the outcome. A retry
+    /// first looks for a copy that an earlier attempt has stored.
     pub(super) async fn prepare_half_message(
         &self,
         topic_partition: TopicAndPartition,
@@ -239,7 +248,9 @@ impl RequestHandler {
         Ok(Response::default())
     }
 
-    /// Cancels the delayed message at `offset`, which is due at `deliver_at_ms`, so that it is never delivered. RocketMQ calls that a recall. The record must have the id and the owner in `expected`.
+    /// Cancels the delayed message at `offset`, which is due at `deliver_at_ms`, so that it is
+    /// never delivered. RocketMQ calls that a recall. The record must have the id and the owner in
+    /// `expected`.
     pub(super) async fn recall_delayed_message(
         &self,
         topic_partition: TopicAndPartition,
@@ -281,9 +292,11 @@ fn is_same_message(left: &Record<'_>, right: &Record<'_>) -> bool {
             .all(|name| header_text(left, name) == header_text(right, name))
 }
 
-/// Builds the proof that lets a partition accept the first batch of a transaction. It is `None` if the partition needs none.
+/// Builds the proof that lets a partition accept the first batch of a transaction. It is `None` if
+/// the partition needs none.
 ///
-/// The leader does not ask the coordinator, because the sending gateway has done that for all its partitions at once.
+/// The leader does not ask the coordinator, because the sending gateway has done that for all its
+/// partitions at once.
 fn transaction_verification(
     partition: &Arc<Partition>,
     batch: &[u8],

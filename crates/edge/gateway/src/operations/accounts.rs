@@ -36,7 +36,8 @@ pub struct ImportedAccounts {
     pub added: usize,
     /// The number of users and ACLs that already existed.
     pub unchanged: usize,
-    /// The users that are left out with their ACLs, because their names belong to other users or to super users.
+    /// The users that are left out with their ACLs, because their names belong to other users or to
+    /// super users.
     pub kept: Vec<String>,
     /// The users of an earlier import that get another password.
     pub changed: Vec<String>,
@@ -45,14 +46,16 @@ pub struct ImportedAccounts {
     /// The ACLs that are left out because they could match nothing, each with the reason.
     #[serde(default)]
     pub ineffective: Vec<String>,
-    /// Whether the broker requires no authentication, so that the users and ACLs have no effect yet.
+    /// Whether the broker requires no authentication, so that the users and ACLs have no effect
+    /// yet.
     pub is_idle: bool,
 }
 
 impl ImportedAccounts {
     /// The warnings about an import of users and ACLs, one line each for the operator.
     ///
-    /// `kept` lists the users that were skipped because their names are taken. `is_idle` says that the broker has no authentication, so that the import has no effect yet.
+    /// `kept` lists the users that were skipped because their names are taken. `is_idle` says that
+    /// the broker has no authentication, so that the import has no effect yet.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let skipped = self.kept.iter().map(|user| {
             format!("the user {user} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")
@@ -77,7 +80,8 @@ impl ImportedAccounts {
 }
 
 impl Accounts {
-    /// Fails with the reason if a user name of another broker cannot be imported. Some names have a special meaning in ACLs.
+    /// Fails with the reason if a user name of another broker cannot be imported. Some names have a
+    /// special meaning in ACLs.
     pub fn check_name(name: &str) -> std::result::Result<(), &'static str> {
         match name {
             "" => Err("its name is empty"),
@@ -91,7 +95,8 @@ impl Accounts {
 }
 
 impl Agent {
-    /// Whether this user is in `super.users`. That also holds while the broker requires no authentication yet.
+    /// Whether this user is in `super.users`. That also holds while the broker requires no
+    /// authentication yet.
     #[must_use]
     pub fn is_super_user(&self, name: &str) -> bool {
         self.gateway
@@ -103,7 +108,8 @@ impl Agent {
 
     /// Imports users and ACLs. Changes nothing if one of them is invalid.
     ///
-    /// Removals and denials come first, and users last, so that nobody has too many permissions if the import is interrupted.
+    /// Removals and denials come first, and users last, so that nobody has too many permissions if
+    /// the import is interrupted.
     #[env::boxed]
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
         self.require_cluster_permission(Action::Alter)?;

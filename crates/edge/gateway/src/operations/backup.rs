@@ -1,4 +1,5 @@
-//! What a backup reads: the metadata with its secrets, and every record as it is stored. Only a super user may.
+//! What a backup reads: the metadata with its secrets, and every record as it is stored. Only a
+//! super user may.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
 
-/// How long one request blocks the deletion of old records. This bounds the delay if the backup dies.
+/// How long one request blocks the deletion of old records. This bounds the delay if the backup
+/// dies.
 const TRIM_BLOCK_TIME: Duration = Duration::from_secs(10);
 
 /// A request of `walser backup create`. The responses are in postcard.
@@ -18,7 +20,8 @@ const TRIM_BLOCK_TIME: Duration = Duration::from_secs(10);
 pub enum BackupRequest {
     /// The [`broker::MetadataRecord`]s that build this node's image.
     Metadata,
-    /// With `true`, this node refuses trims for some seconds. With `false`, it allows them again. The response is empty.
+    /// With `true`, this node refuses trims for some seconds. With `false`, it allows them again.
+    /// The response is empty.
     Hold(bool),
     /// [`broker::stored::StoredBatches`] of a partition that this node leads.
     Read {
@@ -40,14 +43,16 @@ pub enum BackupRequest {
         /// The pause ends by itself after this time.
         time_max: Duration,
     },
-    /// Ends the pause with this token. The response has a [`broker::pauses::Paused`] for each partition that this node leads.
+    /// Ends the pause with this token. The response has a [`broker::pauses::Paused`] for each
+    /// partition that this node leads.
     Resume(u64),
     /// A complete backup has the cluster as it was at this time. The response is empty.
     Complete(i64),
 }
 
 impl Agent {
-    /// Handles a backup request, and appends the response to `buffer`. Reading the metadata goes to the audit log.
+    /// Handles a backup request, and appends the response to `buffer`. Reading the metadata goes to
+    /// the audit log.
     #[env::boxed]
     pub async fn handle_backup_request(
         &self,
@@ -62,7 +67,8 @@ impl Agent {
         }
     }
 
-    /// Checks that the caller is a super user, handles the request, and appends its postcard-encoded response to `buffer`.
+    /// Checks that the caller is a super user, handles the request, and appends its
+    /// postcard-encoded response to `buffer`.
     async fn execute_backup_request(
         &self,
         request: BackupRequest,

@@ -1,4 +1,5 @@
-//! The replica assignment: describing it, draining and removing nodes, and controlling the balancer.
+//! The replica assignment: describing it, draining and removing nodes, and controlling the
+//! balancer.
 
 use broker::access::{Action, Resource};
 use broker::admin::ExecutionMode;
@@ -8,7 +9,8 @@ use crate::agent::Agent;
 use crate::error::Result;
 
 impl Agent {
-    /// Describes the replica assignment, with its running and planned reassignments. Lists only topics that the caller may describe.
+    /// Describes the replica assignment, with its running and planned reassignments. Lists only
+    /// topics that the caller may describe.
     ///
     /// With `assume_rebalance_requested`, the plan is that which a request to rebalance would give.
     #[env::boxed]

@@ -35,7 +35,9 @@ pub struct FetchedBatches {
 }
 
 impl Agent {
-    /// Looks up the offsets of partitions at `timestamp`, which may be [`crate::EARLIEST_TIMESTAMP`] or [`crate::LATEST_TIMESTAMP`]. A time after the last record gives the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be
+    /// [`crate::EARLIEST_TIMESTAMP`] or [`crate::LATEST_TIMESTAMP`]. A time after the last record
+    /// gives the end.
     #[env::boxed]
     pub async fn list_offsets(
         &self,
@@ -61,7 +63,8 @@ impl Agent {
             .0
     }
 
-    /// Checks a consumer's position in `topic` for log truncation, and returns the position at which to resume.
+    /// Checks a consumer's position in `topic` for log truncation, and returns the position at
+    /// which to resume.
     pub async fn validate_position(
         &self,
         topic: &TopicImage,
@@ -76,7 +79,8 @@ impl Agent {
             .await
     }
 
-    /// The offset at which an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
+    /// The offset at which an earlier leader epoch ended. A position from that epoch is valid only
+    /// up to this offset.
     #[env::boxed]
     pub async fn end_offset_for_epoch(
         &self,
@@ -101,10 +105,11 @@ impl Agent {
             .0)
     }
 
-    /// Sends one Fetch request for partitions that `leader` leads. `fetch_offsets` has each partition with its offset. Each partition succeeds or
-    /// fails by itself.
+    /// Sends one Fetch request for partitions that `leader` leads. `fetch_offsets` has each
+    /// partition with its offset. Each partition succeeds or fails by itself.
     ///
-    /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::charge_quota_and_wait`].
+    /// This charges no quota. A search reads more than it returns, so the caller charges what it
+    /// uses with [`Agent::charge_quota_and_wait`].
     #[env::boxed]
     pub async fn fetch(
         &self,
@@ -117,7 +122,8 @@ impl Agent {
         let (topic, isolation) = source;
         self.require(Action::Read, Resource::topic(&topic.name))?;
 
-        // Long polls would all get their batches at once. So a separate request waits for records, and then the fetch takes a permit.
+        // Long polls would all get their batches at once. So a separate request waits for records,
+        // and then the fetch takes a permit.
         let mut permit = None;
         if max_wait_ms > 0 {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
@@ -180,7 +186,8 @@ impl Agent {
             .collect())
     }
 
-    /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next_offset` has skipped a range without any.
+    /// Fetches one partition from an offset below its end, with retries. The result has batches, or
+    /// its `next_offset` has skipped a range without any.
     #[env::boxed]
     pub async fn fetch_partition(
         &self,
@@ -197,7 +204,8 @@ impl Agent {
                 .await?;
             let mut fetched = results.pop().ok_or_else(incomplete_response)??;
             if fetched.bytes.is_empty() && fetched.next_offset == offset {
-                // The caller knows that the offset is below the end. So a leader that reports an earlier end is new, and its high watermark is behind.
+                // The caller knows that the offset is below the end. So a leader that reports an
+                // earlier end is new, and its high watermark is behind.
                 if fetched.end_offset <= offset {
                     return Err(unavailable(format_args!(
                         "The new leader of partition {partition} is not ready."
@@ -211,7 +219,8 @@ impl Agent {
     }
 }
 
-/// Converts one partition of a Fetch response. `fetch_offsets` has the requested offsets. An offset below the log start moves up to it.
+/// Converts one partition of a Fetch response. `fetch_offsets` has the requested offsets. An offset
+/// below the log start moves up to it.
 fn to_fetched_batches(
     data: PartitionData,
     fetch_offsets: &Offsets,

@@ -29,7 +29,8 @@ pub enum CertificateRequest {
 }
 
 impl Agent {
-    /// Makes all nodes reject the certificates with a key, and close the connections that have presented one. Also revokes the delegation tokens that the key's holder may know.
+    /// Makes all nodes reject the certificates with a key, and close the connections that have
+    /// presented one. Also revokes the delegation tokens that the key's holder may know.
     pub async fn revoke_key(&self, key_id: String, subject: String) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
         if let Some(reason) = self.gateway.guard().reason_not_to_revoke(&key_id) {
@@ -43,7 +44,8 @@ impl Agent {
         outcome.map_err(|error| Kind::Invalid.error(error))
     }
 
-    /// Revokes the delegation tokens that a user owns, has requested or may renew, or all tokens for `None`. The user needs no stored password. Returns how many tokens were revoked.
+    /// Revokes the delegation tokens that a user owns, has requested or may renew, or all tokens
+    /// for `None`. The user needs no stored password. Returns how many tokens were revoked.
     pub async fn revoke_tokens(&self, user: Option<String>) -> Result<usize> {
         self.require_cluster_permission(Action::Alter)?;
         let principals = user.map(|user| vec![principal_of(&user)]);

@@ -1,5 +1,5 @@
-//! Finds records by key or id. A search is a series of short steps at the leaders, so it follows a failover, ends with its
-//! caller, and is charged to the quota for each step.
+//! Finds records by key or id. A search is a series of short steps at the leaders, so it follows a
+//! failover, ends with its caller, and is charged to the quota for each step.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -20,7 +20,8 @@ use crate::finding::{
 use crate::limits::CALL_TIME_MAX;
 use crate::stored::StoredRecord;
 
-/// The partitions that one search reads at a time. Consumers need the other threads that read from disks.
+/// The partitions that one search reads at a time. Consumers need the other threads that read from
+/// disks.
 const CONCURRENT_STEPS_MAX: usize = 8;
 
 /// A response takes no further record once it has this size.
@@ -41,9 +42,11 @@ impl Agent {
         config.is_some_and(|config| config.log.key_index.is_some())
     }
 
-    /// Searches all partitions of a topic by key or id. Without a key index it scans them, the newest records first.
+    /// Searches all partitions of a topic by key or id. Without a key index it scans them, the
+    /// newest records first.
     ///
-    /// Each partition contributes the matches with its highest offsets. An error in a partition fails the search only if nothing was found.
+    /// Each partition contributes the matches with its highest offsets. An error in a partition
+    /// fails the search only if nothing was found.
     #[env::boxed]
     pub async fn search(
         &self,
@@ -102,9 +105,11 @@ impl Agent {
             .await
     }
 
-    /// Searches `ranges` for the newest matches until `deadline`. Fails only if a partition fails and nothing is found.
+    /// Searches `ranges` for the newest matches until `deadline`. Fails only if a partition fails
+    /// and nothing is found.
     ///
-    /// The partitions are searched round-robin, one step at a time, so that each has contributed its newest records by the deadline.
+    /// The partitions are searched round-robin, one step at a time, so that each has contributed
+    /// its newest records by the deadline.
     async fn search_newest(
         &self,
         topic: &TopicImage,
@@ -162,7 +167,8 @@ impl Agent {
 
         is_complete &=
             pending_ranges.is_empty() && running_steps.is_empty() && last_error.is_none();
-        // The result is also incomplete if `RESPONSE_RECORDS_MAX` has lowered the requested count, and was reached.
+        // The result is also incomplete if `RESPONSE_RECORDS_MAX` has lowered the requested count,
+        // and was reached.
         is_complete &= query.count == max_count || messages.len() < max_count;
         match last_error {
             Some(error) if messages.is_empty() => Err(error),
@@ -173,9 +179,11 @@ impl Agent {
         }
     }
 
-    /// Searches `ranges` of a topic's partitions by key or id, and returns one page of matches with the ranges that remain.
+    /// Searches `ranges` of a topic's partitions by key or id, and returns one page of matches with
+    /// the ranges that remain.
     ///
-    /// Each range gets one step: a read of limited size at the partition's leader, which returns at most `query.count` records. It stops early once the page is full.
+    /// Each range gets one step: a read of limited size at the partition's leader, which returns at
+    /// most `query.count` records. It stops early once the page is full.
     #[env::boxed]
     pub async fn search_page(
         &self,
@@ -216,7 +224,8 @@ impl Agent {
         self.require(Action::Read, Resource::topic(&topic.name))
     }
 
-    /// Searches a part of `range` by key or id at the partition's leader, which reads a limited number of bytes. Charges the fetch quota, and returns the matches and the remaining range.
+    /// Searches a part of `range` by key or id at the partition's leader, which reads a limited
+    /// number of bytes. Charges the fetch quota, and returns the matches and the remaining range.
     async fn run_search_step(
         &self,
         topic: &TopicImage,
@@ -226,7 +235,8 @@ impl Agent {
     ) -> Result<SearchPage> {
         let router = &self.gateway.router;
         let topic_partition = (topic.name.clone(), range.partition);
-        // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
+        // Wait for the quota that earlier steps have used before this step, so that no match is
+        // delayed by it.
         self.charge_quota_and_wait(QuotaKind::Fetch, 0).await;
 
         let request = SearchStep {
@@ -238,7 +248,8 @@ impl Agent {
         let response = router
             .call_leader(&topic_partition, &request, deadlines)
             .await?;
-        // `is_early` says that the leader has stopped at its byte limit. Those bytes are charged even if few matched.
+        // `is_early` says that the leader has stopped at its byte limit. Those bytes are charged
+        // even if few matched.
         let scanned_bytes = if response.is_early {
             SEARCH_STEP_BYTES_MAX
         } else {
@@ -265,7 +276,8 @@ impl Agent {
         })
     }
 
-    /// Serves the command line's search by key or id with one page. `sought` is the query, and `stretches` are the offset ranges to search. `None` if the topic has no key index.
+    /// Serves the command line's search by key or id with one page. `sought` is the query, and
+    /// `stretches` are the offset ranges to search. `None` if the topic has no key index.
     pub(crate) async fn handle_find_request(
         &self,
         request: FindRequest,
@@ -282,7 +294,8 @@ impl Agent {
     }
 }
 
-/// Sorts the messages newest first, and truncates them to `max_count` and to `RESPONSE_BYTES_MAX`. Returns false if the byte limit dropped any.
+/// Sorts the messages newest first, and truncates them to `max_count` and to `RESPONSE_BYTES_MAX`.
+/// Returns false if the byte limit dropped any.
 fn keep_newest(messages: &mut Vec<StoredRecord>, max_count: usize) -> bool {
     messages.sort_by_key(|message| Reverse((message.timestamp, message.offset, message.partition)));
     messages.truncate(max_count);

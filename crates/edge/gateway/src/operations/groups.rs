@@ -98,7 +98,8 @@ impl Agent {
             .leader
     }
 
-    /// A group and its offsets, without the topics that the caller may not see. Also returns whether no topic was left out.
+    /// A group and its offsets, without the topics that the caller may not see. Also returns
+    /// whether no topic was left out.
     #[env::boxed]
     pub async fn describe_group(
         &self,
@@ -154,7 +155,8 @@ impl Agent {
         Ok((group, committed, is_complete))
     }
 
-    /// Resets the committed offsets of an empty consumer group, or the start offsets of an empty share group.
+    /// Resets the committed offsets of an empty consumer group, or the start offsets of an empty
+    /// share group.
     #[env::boxed]
     pub async fn reset_group_offsets(
         &self,

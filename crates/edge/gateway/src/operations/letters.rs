@@ -1,7 +1,7 @@
 //! Reads, redrives and discards dead letters.
 //!
-//! The cursor reads and writes with a node's permissions, so it checks the caller's permissions itself:
-//! for the dead-letter topic, and for each topic that a dead letter names.
+//! The cursor reads and writes with a node's permissions, so it checks the caller's permissions
+//! itself: for the dead-letter topic, and for each topic that a dead letter names.
 
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
@@ -25,7 +25,8 @@ use crate::gateway::Gateway;
 /// The cluster stats omit the queues that cannot be counted in this time.
 const COUNT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 const CONCURRENT_COUNTS_MAX: usize = 16;
-/// How long a redrive waits for its records to be written. The rest of its lease is for updating the ledger.
+/// How long a redrive waits for its records to be written. The rest of its lease is for updating
+/// the ledger.
 const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(9);
 
 /// One caller's cursor over the dead letters of a topic.
@@ -42,7 +43,8 @@ pub struct DeadLetterCursor<'a> {
 }
 
 impl Agent {
-    /// Opens a cursor over a dead-letter topic. `select_range` gets each partition's offset range, and returns the part to read.
+    /// Opens a cursor over a dead-letter topic. `select_range` gets each partition's offset range,
+    /// and returns the part to read.
     pub async fn open_dead_letters<'a>(
         &'a self,
         topic: &'a TopicImage,
@@ -78,14 +80,16 @@ impl Agent {
             .gateway
             .guard()
             .dead_letter_filter(self.caller(), topic);
-        // A filter exists only for a caller with partial access. Any other needs the permission to read the topic.
+        // A filter exists only for a caller with partial access. Any other needs the permission to
+        // read the topic.
         if filter.is_none() {
             self.require(Action::Read, Resource::topic(topic))?;
         }
         Ok(filter)
     }
 
-    /// Whether a redrive to the source topic needs the broker's stamp on a dead letter: a header which shows that no client has forged it.
+    /// Whether a redrive to the source topic needs the broker's stamp on a dead letter: a header
+    /// which shows that no client has forged it.
     #[must_use]
     pub fn stamp_policy(&self) -> StampPolicy {
         if self.gateway.guard().is_auth_disabled() {
@@ -95,7 +99,8 @@ impl Agent {
         }
     }
 
-    /// The dead letters in a topic that a queue's consumer has already settled. A protocol whose queues consume dead letters supplies the look-up. Without one, there are none.
+    /// The dead letters in a topic that a queue's consumer has already settled. A protocol whose
+    /// queues consume dead letters supplies the look-up. Without one, there are none.
     #[env::boxed]
     pub async fn consumed_dead_letters(&self, topic: &str) -> Result<ConsumedDeadLetters> {
         self.require_dead_letter_read(topic)?;
@@ -117,7 +122,9 @@ impl Agent {
 }
 
 impl Gateway {
-    /// Gives the stats collector a callback that lists the topics of dead-letter queues, each with the offsets that its consumers have settled. It leaves out queues that are only a stage of a delay or a retry.
+    /// Gives the stats collector a callback that lists the topics of dead-letter queues, each with
+    /// the offsets that its consumers have settled. It leaves out queues that are only a stage of a
+    /// delay or a retry.
     ///
     /// The offsets are `None` if the look-up fails or times out.
     pub(crate) fn register_dead_letter_queue_lookup(self: &Arc<Gateway>) {
@@ -169,7 +176,8 @@ impl Gateway {
 pub struct DeadLetterQueueHooks {
     /// Implements [`Agent::dead_letter_queue_topics`].
     pub topics: fn(Agent) -> BTreeSet<String>,
-    /// Those of `topics` that are not a stage of a delay or a retry. Only their dead letters count as open.
+    /// Those of `topics` that are not a stage of a delay or a retry. Only their dead letters count
+    /// as open.
     pub final_topics: fn(Agent) -> BTreeSet<String>,
     /// Implements [`Agent::consumed_dead_letters`].
     pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<ConsumedDeadLetters>>,
@@ -200,7 +208,8 @@ impl<'a> DeadLetterCursor<'a> {
         (self.reader.unread_ranges(), self.reader.unread_count())
     }
 
-    /// The record that a dead letter refers to. `None` if it is deleted, or if the caller may not read it.
+    /// The record that a dead letter refers to. `None` if it is deleted, or if the caller may not
+    /// read it.
     #[env::boxed]
     pub async fn original_record(
         &mut self,
@@ -218,9 +227,11 @@ impl<'a> DeadLetterCursor<'a> {
         }
     }
 
-    /// Starts a redrive or discard, which [`DeadLetterCursor::settle`] then applies to each dead letter. A dry run only counts.
+    /// Starts a redrive or discard, which [`DeadLetterCursor::settle`] then applies to each dead
+    /// letter. A dry run only counts.
     ///
-    /// The caller must be allowed to write to the ledger, the topic that records which dead letters are settled.
+    /// The caller must be allowed to write to the ledger, the topic that records which dead letters
+    /// are settled.
     #[env::boxed]
     pub async fn begin_settlement(
         &mut self,
@@ -239,9 +250,11 @@ impl<'a> DeadLetterCursor<'a> {
         Ok(())
     }
 
-    /// Checks the caller's permissions, and redrives or discards one dead letter. [`DeadLetterCursor::save_settlement`] then records it as settled.
+    /// Checks the caller's permissions, and redrives or discards one dead letter.
+    /// [`DeadLetterCursor::save_settlement`] then records it as settled.
     ///
-    /// A dead letter holds a copy of its original record, or else only refers to it. In that case, a redrive reads the source topic.
+    /// A dead letter holds a copy of its original record, or else only refers to it. In that case,
+    /// a redrive reads the source topic.
     #[env::boxed]
     pub async fn settle(&mut self, dead_letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(no_settlement_error)?;
@@ -257,7 +270,8 @@ impl<'a> DeadLetterCursor<'a> {
         }
         let (agent, is_stamped) = (self.agent, dead_letter.is_stamped());
         let prepare = |record: &mut client::NewRecord| {
-            // The broker stamps its own dead letters with a header. Any other may be forged and name any record, so treat that record's headers as the caller's own.
+            // The broker stamps its own dead letters with a header. Any other may be forged and
+            // name any record, so treat that record's headers as the caller's own.
             if !is_stamped {
                 agent.remove_forged_headers(&mut record.headers);
             }
@@ -286,9 +300,11 @@ impl<'a> DeadLetterCursor<'a> {
             .collect()
     }
 
-    /// Ends a redrive or discard: records in the ledger topic which dead letters it has settled, and writes the audit log.
+    /// Ends a redrive or discard: records in the ledger topic which dead letters it has settled,
+    /// and writes the audit log.
     ///
-    /// `failure` is the error that has interrupted it, if any. The dead letters before that are still recorded. Returns their counts, and the first error.
+    /// `failure` is the error that has interrupted it, if any. The dead letters before that are
+    /// still recorded. Returns their counts, and the first error.
     #[env::boxed]
     pub async fn save_settlement(
         &mut self,

@@ -1,4 +1,5 @@
-//! Leases and settles single messages, reads them by offset, and commits or cancels half and delayed messages.
+//! Leases and settles single messages, reads them by offset, and commits or cancels half and
+//! delayed messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::limits::CALL_TIME_MAX;
 use crate::request::{Disposition, KeySeekTarget, LeaseSource, Position, Request};
 use crate::stored::{self, Response, TopicAndPartition, try_reserve_memory};
 
-/// A lease up to this long expires soon enough that it need not be released when its holder is logged out.
+/// A lease up to this long expires soon enough that it need not be released when its holder is
+/// logged out.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
 
 /// The parameters of a consumer's request for a lease.
@@ -47,7 +49,8 @@ pub enum ProducerDecision {
 }
 
 impl Agent {
-    /// Fails unless the caller may read a topic as a member of a group. `queue` is the group, or one of its keyed queues.
+    /// Fails unless the caller may read a topic as a member of a group. `queue` is the group, or
+    /// one of its keyed queues.
     pub fn require_group_read(&self, queue: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
         self.require(Action::Read, Resource::topic(topic))
@@ -84,7 +87,8 @@ impl Agent {
 
     /// Leases messages to the caller from the partitions that `node` leads.
     ///
-    /// If `reservation` has no memory for them, releases them without counting a delivery, and returns an empty response with `is_early` set.
+    /// If `reservation` has no memory for them, releases them without counting a delivery, and
+    /// returns an empty response with `is_early` set.
     #[env::boxed]
     pub async fn lease_messages(
         &self,
@@ -116,7 +120,8 @@ impl Agent {
             filter,
         };
 
-        // Each RocketMQ lite topic has its own queue. Their messages count against the memory budget only once they are in a response.
+        // Each RocketMQ lite topic has its own queue. Their messages count against the memory
+        // budget only once they are in a response.
         if is_lite {
             self.gateway
                 .budget()
@@ -169,7 +174,9 @@ impl Agent {
         })
     }
 
-    /// Reads the messages that the caller still holds under `lease_token` again, from the partitions that `node` leads. They count against the memory for deliveries and the fetch quota.
+    /// Reads the messages that the caller still holds under `lease_token` again, from the
+    /// partitions that `node` leads. They count against the memory for deliveries and the fetch
+    /// quota.
     #[env::boxed]
     pub async fn reread_leased(
         &self,
@@ -204,9 +211,11 @@ impl Agent {
             .map(drop)
     }
 
-    /// Ends or extends the lease of a message, given its offset and lease token. `queue` is the group, or one of its per-key queues.
+    /// Ends or extends the lease of a message, given its offset and lease token. `queue` is the
+    /// group, or one of its per-key queues.
     ///
-    /// A lease that stays long is registered, so that it is released if the caller is logged out. Any other outcome cancels that registration.
+    /// A lease that stays long is registered, so that it is released if the caller is logged out.
+    /// Any other outcome cancels that registration.
     #[env::boxed]
     pub async fn settle_lease(
         &self,
@@ -256,7 +265,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Arranges for a leased message to return to its queue if an operator logs the caller out within `duration`. `token` identifies the lease.
+    /// Arranges for a leased message to return to its queue if an operator logs the caller out
+    /// within `duration`. `token` identifies the lease.
     fn release_lease_on_logout(
         &self,
         queue: &Arc<str>,
@@ -298,7 +308,8 @@ impl Agent {
         );
     }
 
-    /// Reads up to `max_count` messages that match `filter` from `offset` on. The response's `offset` is the next one to read.
+    /// Reads up to `max_count` messages that match `filter` from `offset` on. The response's
+    /// `offset` is the next one to read.
     ///
     /// `timeouts` holds how long to wait for the first message, and the timeout of the whole call.
     #[env::boxed]
@@ -356,7 +367,8 @@ impl Agent {
             .offset)
     }
 
-    /// Moves a group's position for one key (a RocketMQ lite topic) to `start`, in the partition that the key hashes to.
+    /// Moves a group's position for one key (a RocketMQ lite topic) to `start`, in the partition
+    /// that the key hashes to.
     #[env::boxed]
     pub async fn seek_key(
         &self,
@@ -409,7 +421,8 @@ impl Agent {
             .await?)
     }
 
-    /// Gets the stats of a group's queues, given their start offsets and lags. Omits the topics that the caller may not describe.
+    /// Gets the stats of a group's queues, given their start offsets and lags. Omits the topics
+    /// that the caller may not describe.
     #[env::boxed]
     pub async fn queue_stats(
         &self,
@@ -426,7 +439,9 @@ impl Agent {
             .await)
     }
 
-    /// Decides about one of the caller's messages that consumers cannot see yet. It commits or rolls back a RocketMQ half (transactional) message, or cancels a delayed message, which RocketMQ calls a recall.
+    /// Decides about one of the caller's messages that consumers cannot see yet. It commits or
+    /// rolls back a RocketMQ half (transactional) message, or cancels a delayed message, which
+    /// RocketMQ calls a recall.
     #[env::boxed]
     pub async fn resolve_pending_message(
         &self,

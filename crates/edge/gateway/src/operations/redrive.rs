@@ -1,8 +1,9 @@
 //! Redrives and discards dead letters in batches.
 //!
-//! One batch reads the ledger, sends records, and enters their dead letters in the ledger. A lease in the
-//! metadata excludes other batches on the topic meanwhile, and a batch continues if its client disconnects.
-//! So neither a second redrive nor a killed one repeats a dead letter. A node that dies during a batch can.
+//! One batch reads the ledger, sends records, and enters their dead letters in the ledger. A lease
+//! in the metadata excludes other batches on the topic meanwhile, and a batch continues if its
+//! client disconnects. So neither a second redrive nor a killed one repeats a dead letter. A node
+//! that dies during a batch can.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -22,7 +23,8 @@ use crate::error::{Kind, Result, unavailable};
 
 /// The lease on a topic expires after this time, if its holder has died.
 const LEASE_TIME: Duration = Duration::from_secs(20);
-/// A batch gives up this long before its lease expires, so that its last writes arrive before the next holder reads.
+/// A batch gives up this long before its lease expires, so that its last writes arrive before the
+/// next holder reads.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 /// How long a batch waits for the lease.
 const LEASE_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(25);
@@ -84,7 +86,8 @@ pub struct SettledDeadLetters {
 }
 
 impl Agent {
-    /// Runs `work`, which redrives or discards dead letters of `topic`, under a cluster-wide exclusive lease on that topic.
+    /// Runs `work`, which redrives or discards dead letters of `topic`, under a cluster-wide
+    /// exclusive lease on that topic.
     pub async fn with_redrive_lease<T>(
         &self,
         topic: &TopicImage,
@@ -106,7 +109,8 @@ impl Agent {
                 .await?
             {
                 let elapsed = node.env.clock.monotonic().saturating_sub(requested_at);
-                // The work must end a margin before the lease, so that its last writes arrive before the next holder reads.
+                // The work must end a margin before the lease, so that its last writes arrive
+                // before the next holder reads.
                 break LEASE_TIME.saturating_sub(LEASE_MARGIN + elapsed);
             }
             Kind::Conflict.ensure(
@@ -116,7 +120,8 @@ impl Agent {
             sleep(LEASE_RETRY_BACKOFF).await;
         };
 
-        // After a timeout, writes may still be in flight, so let the lease expire instead of releasing it.
+        // After a timeout, writes may still be in flight, so let the lease expire instead of
+        // releasing it.
         let outcome = timeout(work_timeout, work).await.ok_or_else(|| {
             unavailable("A topic of these dead letters takes no records. Try again later.")
         })?;
@@ -125,7 +130,8 @@ impl Agent {
         Ok(outcome)
     }
 
-    /// Redrives or discards one batch of dead letters. Runs in its own task, so that it completes even if the caller stops waiting.
+    /// Redrives or discards one batch of dead letters. Runs in its own task, so that it completes
+    /// even if the caller stops waiting.
     pub async fn settle_dead_letters(
         &self,
         request: SettleDeadLetters,
@@ -143,7 +149,8 @@ impl Agent {
         task.await.map_err(unavailable)?
     }
 
-    /// Redrives or discards the requested dead letters at the requested rate, for a limited time, and records them as settled.
+    /// Redrives or discards the requested dead letters at the requested rate, for a limited time,
+    /// and records them as settled.
     ///
     /// The result lists those that are left for the next request.
     async fn settle_dead_letter_batch(
@@ -203,7 +210,8 @@ impl Agent {
 
         let sent = cursor.sent_records();
         let (counts, failure) = cursor.save_settlement(result.err()).await;
-        // The next batch begins at once, so the rate limit's delay for the last dead letter has to pass here.
+        // The next batch begins at once, so the rate limit's delay for the last dead letter has to
+        // pass here.
         rate_limiter.wait().await;
         Ok(SettledDeadLetters {
             counts,

@@ -67,7 +67,8 @@ impl Agent {
         Ok(self.gateway.broker.settings().describe_group_config(name))
     }
 
-    /// Asks a node for its settings. Each comes with the values that it overrides (Kafka's synonyms).
+    /// Asks a node for its settings. Each comes with the values that it overrides (Kafka's
+    /// synonyms).
     #[env::boxed]
     pub async fn node_settings(&self, node: NodeId) -> Result<DescribeConfigsResult> {
         self.require_describe_configs(SettingsTarget::Node(node))?;
@@ -143,7 +144,8 @@ pub struct PreviewNodeSetting {
 }
 
 impl Agent {
-    /// If a cluster-wide value of a setting would override the proposed value for one node, returns the cluster-wide value.
+    /// If a cluster-wide value of a setting would override the proposed value for one node, returns
+    /// the cluster-wide value.
     pub async fn overriding_cluster_value(
         &self,
         preview: PreviewNodeSetting,

@@ -1,4 +1,5 @@
-//! Checks the headers that assert a sender's identity, before a caller's batch is sent to its leader.
+//! Checks the headers that assert a sender's identity, before a caller's batch is sent to its
+//! leader.
 //!
 //! The leader cannot do that, because a batch on the link may have the records of several callers.
 
@@ -15,7 +16,8 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
 impl Agent {
-    /// Removes forged identity headers from an uncompressed batch. Those are headers that name a sender other than the caller.
+    /// Removes forged identity headers from an uncompressed batch. Those are headers that name a
+    /// sender other than the caller.
     ///
     /// `owner` is the caller's `rocketmq.owner`, if the protocol has added that header.
     pub fn without_forged_headers(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
@@ -36,7 +38,8 @@ impl Agent {
         }
     }
 
-    /// Adds a header that names the caller as the author to each delayed record in an uncompressed batch. It does nothing without authentication, or for another node.
+    /// Adds a header that names the caller as the author to each delayed record in an uncompressed
+    /// batch. It does nothing without authentication, or for another node.
     ///
     /// The batch must go to a topic with `delivery.delay`, whose leader hides that header.
     pub fn with_author_headers(&self, bytes: Bytes) -> Result<Bytes> {
@@ -63,7 +66,8 @@ impl Agent {
         rebuild_batch(&batch, &record_section)
     }
 
-    /// Removes or corrects those headers of a record that name a sender other than the caller. It does nothing without authentication, or for a caller that is trusted to set such headers.
+    /// Removes or corrects those headers of a record that name a sender other than the caller. It
+    /// does nothing without authentication, or for a caller that is trusted to set such headers.
     pub(super) fn remove_forged_headers(&self, headers: &mut Vec<RecordHeader>) {
         let Some(identity) = self.as_sender().claimant else {
             return;
@@ -78,7 +82,8 @@ impl Agent {
         });
     }
 
-    /// Adds a header that names the caller as the author, if the record is delayed and its topic has `delivery.delay`.
+    /// Adds a header that names the caller as the author, if the record is delayed and its topic
+    /// has `delivery.delay`.
     pub(super) fn add_author_header(&self, record: &mut NewRecord) {
         let Some(author) = self.as_sender().author else {
             return;

@@ -86,7 +86,8 @@ impl Agent {
         self.execute(request, ExecutionMode::Apply).await
     }
 
-    /// Deletes the records of each partition below its new start offset. An error names the partitions that were already trimmed.
+    /// Deletes the records of each partition below its new start offset. An error names the
+    /// partitions that were already trimmed.
     #[env::boxed]
     pub async fn delete_records(
         &self,
@@ -108,7 +109,8 @@ impl Agent {
                     outcome = Err(error);
                     break;
                 }
-                // A conflict means that a delayed message blocks this partition. Go on with the others, and keep the first error.
+                // A conflict means that a delayed message blocks this partition. Go on with the
+                // others, and keep the first error.
                 conflict => outcome = outcome.and(conflict),
             }
         }
@@ -123,7 +125,8 @@ impl Agent {
         self.audit("DeleteRecords", &topic.name, outcome)
     }
 
-    /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below `offset`.
+    /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below
+    /// `offset`.
     async fn delete_partition_records(
         &self,
         topic: &TopicImage,

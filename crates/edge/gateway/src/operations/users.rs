@@ -60,7 +60,8 @@ impl Agent {
         policy_before
             .check(&deletion)
             .map_err(|error| deletion_error(name, error))?;
-        // Where administrators are tracked, the deletion also has to pass their check of the resulting policy.
+        // Where administrators are tracked, the deletion also has to pass their check of the
+        // resulting policy.
         let Some(administrators) = self.gateway.guard().administrators() else {
             return Ok(());
         };
@@ -72,7 +73,8 @@ impl Agent {
         checked.map_err(|error| deletion_error(name, error))
     }
 
-    /// The salts of a user's SCRAM credentials. They are no secret, because SCRAM shows them to every client. A hash imported from another broker is not SCRAM, and is left out.
+    /// The salts of a user's SCRAM credentials. They are no secret, because SCRAM shows them to
+    /// every client. A hash imported from another broker is not SCRAM, and is left out.
     pub fn password_salt(&self, name: &str) -> Result<Vec<PasswordSalt>> {
         self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
@@ -114,7 +116,9 @@ impl Agent {
         }
     }
 
-    /// Fails if no user with this name can exist. A user exists if the policy mentions it, or the node's settings list it. If the broker trusts certificates or bearer tokens of an issuer, any name may be a user.
+    /// Fails if no user with this name can exist. A user exists if the policy mentions it, or the
+    /// node's settings list it. If the broker trusts certificates or bearer tokens of an issuer,
+    /// any name may be a user.
     fn require_user_exists(&self, policy: &Policy, name: &str) -> Result<()> {
         let may_log_in = self
             .gateway

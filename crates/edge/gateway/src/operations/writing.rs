@@ -42,7 +42,8 @@ impl Agent {
         IdempotencyKey::new(self.caller().principal(), key, checksum)
     }
 
-    /// The number of records in each batch that earlier attempts with `key` have stored in a partition.
+    /// The number of records in each batch that earlier attempts with `key` have stored in a
+    /// partition.
     #[env::boxed]
     pub async fn stored_batch_lengths(
         &self,
@@ -65,7 +66,8 @@ impl Agent {
             .await
     }
 
-    /// Appends a batch as the caller, and returns its first offset. A RocketMQ half (transactional) message must be alone in its batch.
+    /// Appends a batch as the caller, and returns its first offset. A RocketMQ half (transactional)
+    /// message must be alone in its batch.
     #[env::boxed]
     pub async fn send(
         &self,
@@ -110,7 +112,8 @@ impl Agent {
             return Ok(response.offset);
         };
 
-        // A half (transactional) message that is never committed or rolled back goes to this dead-letter topic.
+        // A half (transactional) message that is never committed or rolled back goes to this
+        // dead-letter topic.
         let dead_letter_topic = gateway
             .config()
             .dead_letter_topic_of(&[messages::UNRESOLVED_GROUP_PREFIX, &topic.name].concat());
@@ -139,7 +142,9 @@ impl Agent {
 
     /// Appends batches to several partitions, and returns the result of each batch.
     ///
-    /// The batches of one partition keep their order, and none is sent after one has failed. A batch also fails if an unclean recovery of its partition may have discarded it before the last append ended.
+    /// The batches of one partition keep their order, and none is sent after one has failed. A
+    /// batch also fails if an unclean recovery of its partition may have discarded it before the
+    /// last append ended.
     #[env::boxed]
     pub async fn append(
         &self,
@@ -195,7 +200,9 @@ impl Agent {
 
     /// Removes forged identity headers from a batch and appends it, without checking a permission.
     ///
-    /// With an idempotency key, which comes with the batch's index in its request, a client's retry is stored only once. Without one, the node's own producer deduplicates only the node's retries.
+    /// With an idempotency key, which comes with the batch's index in its request, a client's retry
+    /// is stored only once. Without one, the node's own producer deduplicates only the node's
+    /// retries.
     pub(crate) async fn append_one(
         &self,
         topic: &TopicImage,
@@ -268,7 +275,8 @@ impl Agent {
             .call_leader(&topic_partition, &request, deadlines)
             .await
             .map_err(|error| match error.kind {
-                // The key gives the producer id, and the request's checksum the sequence. So a wrong sequence means other content under the same key.
+                // The key gives the producer id, and the request's checksum the sequence. So a
+                // wrong sequence means other content under the same key.
                 Kind::OutOfSequence => {
                     Kind::Conflict.error("The idempotency key was used for another request.")
                 }
@@ -276,7 +284,8 @@ impl Agent {
             })
     }
 
-    /// Sets `delivery.delay=true` on a topic, which delayed and transactional messages need. The caller must be allowed to alter its configs.
+    /// Sets `delivery.delay=true` on a topic, which delayed and transactional messages need. The
+    /// caller must be allowed to alter its configs.
     async fn enable_delivery_delay(&self, topic: &TopicImage) -> Result<()> {
         let error_message = |reason: &str| {
             format!(

@@ -12,7 +12,8 @@ use super::policy;
 use super::problems::*;
 use super::report::NodeReport;
 
-/// A group falls behind if its lag is above this, and has grown at each of the last points of its history.
+/// A group falls behind if its lag is above this, and has grown at each of the last points of its
+/// history.
 const GROWING_LAG_MIN: i64 = 1000;
 const GROWING_LAG_SAMPLES: usize = 6;
 /// So many voters survive the loss of one.
@@ -61,7 +62,8 @@ pub(super) const HEALTH_CHECKS: [HealthCheck; 6] = [
     },
 ];
 
-/// Runs all health checks, and adds the problems that single nodes have reported. Returns the findings, and the names of the checks that have passed.
+/// Runs all health checks, and adds the problems that single nodes have reported. Returns the
+/// findings, and the names of the checks that have passed.
 pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>) {
     let CheckInput {
         agent,
@@ -94,7 +96,8 @@ pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>)
     (findings, passed)
 }
 
-/// Reports the problems of the metadata quorum, nodes that are down, drained or not responding, and too few voters.
+/// Reports the problems of the metadata quorum, nodes that are down, drained or not responding, and
+/// too few voters.
 fn check_nodes(
     CheckInput {
         agent,
@@ -159,7 +162,8 @@ fn check_nodes(
     }
 }
 
-/// Reports the partitions that lack in-sync replicas, that acknowledge no records, or whose leader is not the preferred replica.
+/// Reports the partitions that lack in-sync replicas, that acknowledge no records, or whose leader
+/// is not the preferred replica.
 fn check_partitions(
     CheckInput {
         agent,
@@ -230,7 +234,8 @@ fn check_disks(CheckInput { cluster_stats, .. }: CheckInput<'_>, findings: &mut 
     }
 }
 
-/// Reports the groups that lost records to retention, that have a lag and no members, whose lag keeps growing, or whose members' subscriptions differ. Skips what the caller may not describe.
+/// Reports the groups that lost records to retention, that have a lag and no members, whose lag
+/// keeps growing, or whose members' subscriptions differ. Skips what the caller may not describe.
 fn check_groups(
     CheckInput {
         agent,
@@ -272,7 +277,8 @@ fn check_groups(
             );
         }
 
-        // The suggested command gets the group's name only if that is safe: clients choose the name, and people paste the command into a shell.
+        // The suggested command gets the group's name only if that is safe: clients choose the
+        // name, and people paste the command into a shell.
         let is_shell_safe = name.starts_with(char::is_alphanumeric)
             && name
                 .chars()
@@ -314,7 +320,8 @@ fn check_dead_letters(
     }
 }
 
-/// Finds a topic in which records were deleted before the group read them: a committed offset is below the log start offset.
+/// Finds a topic in which records were deleted before the group read them: a committed offset is
+/// below the log start offset.
 fn find_topic_with_missed_records<'a>(
     group: &'a GroupStats,
     cluster_stats: &Survey,
@@ -332,7 +339,8 @@ fn find_topic_with_missed_records<'a>(
     })
 }
 
-/// Reports listeners that need no authentication, and certificates that expire soon or that a node has rejected on renewal.
+/// Reports listeners that need no authentication, and certificates that expire soon or that a node
+/// has rejected on renewal.
 fn check_security(
     CheckInput {
         agent,

@@ -36,13 +36,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Whether a script, such as a rolling restart, should stop because of this finding. That holds for critical findings, and for those that a restart would make worse.
+    /// Whether a script, such as a rolling restart, should stop because of this finding. That holds
+    /// for critical findings, and for those that a restart would make worse.
     #[must_use]
     pub fn stops_scripts(&self) -> bool {
         self.severity == Critical
             || ["clock", "settings", "certificate_refused"].contains(&&*self.id)
     }
-    /// Whether the finding is about the object store, retention or the balancer. Such a finding comes with the node's own problems, but fails none of the named health checks.
+    /// Whether the finding is about the object store, retention or the balancer. Such a finding
+    /// comes with the node's own problems, but fails none of the named health checks.
     pub(super) fn is_unrelated_to_checks(&self) -> bool {
         self.id.starts_with("bucket")
             || ["lost_object", "retention_held", "balancer_paused"].contains(&&*self.id)
@@ -105,7 +107,8 @@ impl Findings {
         }
     }
 
-    /// Adds a finding of the kind `problem`, unless there are already `FINDINGS_PER_KIND_MAX` of that kind, which could hide the others.
+    /// Adds a finding of the kind `problem`, unless there are already `FINDINGS_PER_KIND_MAX` of
+    /// that kind, which could hide the others.
     pub(super) fn add(&mut self, problem: ProblemKind, summary: String) {
         let ProblemKind {
             id,

@@ -59,7 +59,8 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
     }
 }
 
-/// Asks all nodes for the health problems that only they know. Leaves out a node that does not respond, which has a finding of its own.
+/// Asks all nodes for the health problems that only they know. Leaves out a node that does not
+/// respond, which has a finding of its own.
 pub(super) async fn collect_node_reports(agent: &Agent) -> Vec<NodeReport> {
     let replies = call_all_nodes_with_timeout(agent, &NodeRequest::Health, SCRAPE_WAIT)
         .await
@@ -71,7 +72,8 @@ pub(super) async fn collect_node_reports(agent: &Agent) -> Vec<NodeReport> {
     reports.collect()
 }
 
-/// Reports this node's TLS certificates that expire soon, and the renewed ones that it has rejected.
+/// Reports this node's TLS certificates that expire soon, and the renewed ones that it has
+/// rejected.
 fn check_certificates(client: &InternalClient) -> Vec<Finding> {
     let node = client.node().id;
     let mut findings = Findings::default();
@@ -100,7 +102,8 @@ fn check_certificates(client: &InternalClient) -> Vec<Finding> {
     findings.all
 }
 
-/// Reports the work on this node that makes no progress: connections that wait for memory, logs that cannot be opened, failing compactions, and dead letters that cannot be written.
+/// Reports the work on this node that makes no progress: connections that wait for memory, logs
+/// that cannot be opened, failing compactions, and dead letters that cannot be written.
 fn check_stalled_work(client: &InternalClient) -> Vec<Finding> {
     let node = client.node().id;
     let mut findings = Findings::default();

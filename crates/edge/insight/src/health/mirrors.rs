@@ -1,4 +1,5 @@
-//! The findings about mirrors. They name no topic or group, because `walser mirror status` checks who may see those.
+//! The findings about mirrors. They name no topic or group, because `walser mirror status` checks
+//! who may see those.
 
 use broker::Image;
 use broker::mirrors::{MirrorPhase, MirrorStage};
@@ -9,7 +10,8 @@ use super::problems::{
 };
 use super::report::NodeReport;
 
-/// Reports the mirrors (which copy topics from another cluster) that are stalled, incomplete, stopped or paused. Also reports unfinished restores of backups, which are paused mirrors too.
+/// Reports the mirrors (which copy topics from another cluster) that are stalled, incomplete,
+/// stopped or paused. Also reports unfinished restores of backups, which are paused mirrors too.
 pub(super) fn check_mirrors(image: &Image, reports: &[NodeReport], findings: &mut Findings) {
     for (name, mirror) in image.mirrors() {
         let is_stalled = reports

@@ -1,4 +1,5 @@
-//! The findings about Kafka clients whose requests are too old to be served. They come from the node's list of recently rejected requests.
+//! The findings about Kafka clients whose requests are too old to be served. They come from the
+//! node's list of recently rejected requests.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use broker::refusals::OUTDATED_CLIENT_REASON;
 
 use crate::limits::OUTDATED_SHOWN_MS;
 
-/// Describes the Kafka clients that this node has recently rejected because their API versions are too old.
+/// Describes the Kafka clients that this node has recently rejected because their API versions are
+/// too old.
 pub(super) fn describe_outdated_clients() -> Vec<String> {
     let age_max = Duration::from_millis(OUTDATED_SHOWN_MS.unsigned_abs());
     let is_recent = |entry: &&DropEntry| {

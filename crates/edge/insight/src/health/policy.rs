@@ -25,7 +25,8 @@ const INEFFECTIVE_QUOTA: ProblemKind = ProblemKind {
     command: Some("walser quota list"),
 };
 
-/// Reports the stored ACLs and quotas that cannot have their intended effect, for example because they match nobody. Quotas are only checked for a caller that may see them.
+/// Reports the stored ACLs and quotas that cannot have their intended effect, for example because
+/// they match nobody. Quotas are only checked for a caller that may see them.
 pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
     let policy = agent.gateway().guard().policy();
     let config = agent.gateway().config();

@@ -1,4 +1,5 @@
-//! The kinds of findings, each with its fix. Those about the quorum and the bucket are in `broker::Condition`.
+//! The kinds of findings, each with its fix. Those about the quorum and the bucket are in
+//! `broker::Condition`.
 
 use super::findings::ProblemKind;
 use super::findings::Severity::{Critical, Info, Warning};

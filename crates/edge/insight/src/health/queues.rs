@@ -17,7 +17,8 @@ pub(super) struct IdleQueues {
     pub is_complete: bool,
 }
 
-/// Finds the AMQP queues that have waiting messages and no consumers, as far as the caller may describe them.
+/// Finds the AMQP queues that have waiting messages and no consumers, as far as the caller may
+/// describe them.
 pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
     let image = agent.gateway().image();
     if image.topology().queues().next().is_none() {
@@ -64,8 +65,8 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
     }
 }
 
-/// Whether it is a problem if this queue has no consumers. Dead letters have a finding of their own, and a queue that delays messages by
-/// their TTL needs no consumer.
+/// Whether it is a problem if this queue has no consumers. Dead letters have a finding of their
+/// own, and a queue that delays messages by their TTL needs no consumer.
 fn expects_consumers(queue: &Queue, cluster_stats: &Survey) -> bool {
     let has_dead_letters = cluster_stats
         .topic(queue.topic)

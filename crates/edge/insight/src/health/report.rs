@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::findings::Finding;
 
-/// The health problems that only one node knows. Names of topics and groups stay apart from the findings, because not every caller may see them.
+/// The health problems that only one node knows. Names of topics and groups stay apart from the
+/// findings, because not every caller may see them.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub node: NodeId,

@@ -1,4 +1,5 @@
-//! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
+//! What a rolling restart asks: whether a node can stop without blocking writes, and whether all
+//! replicas are in sync again.
 
 use broker::access::{Action, Resource};
 use broker::{NodeId, PlacementMode, ServiceState};
@@ -17,28 +18,33 @@ enum ReasonScope {
     Temporary,
 }
 
-/// Checks whether a node, by default this one, can stop without costing the quorum its majority or a partition its minimum of in-sync
-/// replicas.
+/// Checks whether a node, by default this one, can stop without costing the quorum its majority or
+/// a partition its minimum of in-sync replicas.
 ///
-/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops without [`reserve_stop`].
+/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node
+/// stops without [`reserve_stop`].
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     reasons_against_stop(agent, node, ReasonScope::All).await
 }
 
-/// Like [`can_stop`], without the reasons that no wait can end, such as a partition with one replica.
+/// Like [`can_stop`], without the reasons that no wait can end, such as a partition with one
+/// replica.
 pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     reasons_against_stop(agent, node, ReasonScope::Temporary).await
 }
 
-/// Checks that a node, by default this one, can restart safely, and if so reserves its stop in the cluster metadata. So nodes that ask at the same time stop one after the other.
+/// Checks that a node, by default this one, can restart safely, and if so reserves its stop in the
+/// cluster metadata. So nodes that ask at the same time stop one after the other.
 ///
-/// Returns the node's id and the reasons against stopping it, which are empty if the stop is reserved.
+/// Returns the node's id and the reasons against stopping it, which are empty if the stop is
+/// reserved.
 pub async fn reserve_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     agent.require_cluster_permission(Action::Alter)?;
     let this_node = agent.gateway().internal_client().node();
     let now_ms = this_node.env.clock.wall_ms();
     let node = node.map_or(this_node.id, NodeId);
-    // Read before the check, which counts on none of these nodes. The controller rejects the reservation if another node has reserved a stop since.
+    // Read before the check, which counts on none of these nodes. The controller rejects the
+    // reservation if another node has reserved a stop since.
     let other_stopping_nodes = this_node.image().other_stopping_nodes(node, now_ms);
 
     let (id, mut reasons) = can_restart(agent, Some(node.0)).await?;
@@ -69,7 +75,8 @@ pub fn is_other_node_catching_up(agent: &Agent) -> Result<bool> {
 
 /// Counts the under-replicated partitions, including those of topics that the caller may not see.
 ///
-/// A replica also counts as missing if its node does not respond, or if the controller has yet to add it.
+/// A replica also counts as missing if its node does not respond, or if the controller has yet to
+/// add it.
 #[env::boxed]
 pub async fn count_under_replicated(agent: &Agent) -> Result<usize> {
     agent.require_cluster_permission(Action::Describe)?;
@@ -104,9 +111,11 @@ async fn find_unresponsive_nodes(agent: &Agent) -> Vec<i32> {
         .missing_nodes
 }
 
-/// Whether all replicas on a node are in the ISR, except those that have no leader or that a reassignment is adding.
+/// Whether all replicas on a node are in the ISR, except those that have no leader or that a
+/// reassignment is adding.
 ///
-/// A node that the controller keeps out of all ISRs because it is slow (demoted) counts as in sync, because no wait would change that.
+/// A node that the controller keeps out of all ISRs because it is slow (demoted) counts as in sync,
+/// because no wait would change that.
 #[must_use]
 pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     let image = gateway.image();
@@ -129,9 +138,12 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     true
 }
 
-/// Counts the partitions that could lose their minimum ISR if `node` stops later: those that need every one of their replicas in sync, and that a running reassignment or the balancer may still move to `node`.
+/// Counts the partitions that could lose their minimum ISR if `node` stops later: those that need
+/// every one of their replicas in sync, and that a running reassignment or the balancer may still
+/// move to `node`.
 ///
-/// With `ReasonScope::Temporary`, it leaves out topics with an explicit replication factor, which will never have a replica to spare.
+/// With `ReasonScope::Temporary`, it leaves out topics with an explicit replication factor, which
+/// will never have a replica to spare.
 fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: ReasonScope) -> usize {
     let image = gateway.image();
     if !image.is_alive(node) || image.service_state(node) == ServiceState::Leaving {
@@ -171,9 +183,12 @@ fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: Rea
     count
 }
 
-/// Explains why `node`, by default this one, should not stop now: the metadata quorum would lose its majority, partitions would fall below `min.insync.replicas`, or partitions without a spare replica may move to the node.
+/// Explains why `node`, by default this one, should not stop now: the metadata quorum would lose
+/// its majority, partitions would fall below `min.insync.replicas`, or partitions without a spare
+/// replica may move to the node.
 ///
-/// Returns the node's id and the reasons. With `ReasonScope::Temporary`, it leaves out those that waiting cannot remove.
+/// Returns the node's id and the reasons. With `ReasonScope::Temporary`, it leaves out those that
+/// waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
     agent: &Agent,
@@ -270,7 +285,8 @@ async fn reasons_against_stop(
         );
     }
 
-    // The controller keeps a slow (demoted) node out of the ISRs, so waiting for it would be in vain.
+    // The controller keeps a slow (demoted) node out of the ISRs, so waiting for it would be in
+    // vain.
     let demoted = image
         .brokers()
         .find(|broker| stays_up(broker.id) && image.is_excluded_from_isr(broker.id));

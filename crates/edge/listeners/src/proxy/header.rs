@@ -21,11 +21,13 @@ const TCP_OVER_IPV6: u8 = 0x21;
 pub(super) enum ParsedHeader {
     /// The beginning of a header that has at least so many more bytes.
     Incomplete(usize),
-    /// A complete header. It has no address if the balancer connects for itself, as for a health check.
+    /// A complete header. It has no address if the balancer connects for itself, as for a health
+    /// check.
     Complete(Option<SocketAddr>),
 }
 
-/// Parses the bytes read so far as a PROXY header of either version. `None` if they cannot be the start of one.
+/// Parses the bytes read so far as a PROXY header of either version. `None` if they cannot be the
+/// start of one.
 pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
     let could_start_with = |signature: &[u8]| {
         signature
@@ -43,7 +45,8 @@ pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
     }
 }
 
-/// Parses a version 1 header of the PROXY protocol, which is a line of text. `None` if it is malformed or too long.
+/// Parses a version 1 header of the PROXY protocol, which is a line of text. `None` if it is
+/// malformed or too long.
 fn parse_v1(bytes: &[u8]) -> Option<ParsedHeader> {
     let Some(line) = bytes.strip_suffix(b"\r\n") else {
         let missing = if bytes.ends_with(b"\r") { 1 } else { 2 };
@@ -59,7 +62,8 @@ fn parse_v1(bytes: &[u8]) -> Option<ParsedHeader> {
     }
 }
 
-/// Parses a binary version 2 header of the PROXY protocol, from after its signature. `None` if it is malformed or too long.
+/// Parses a binary version 2 header of the PROXY protocol, from after its signature. `None` if it
+/// is malformed or too long.
 fn parse_v2(bytes: &[u8]) -> Option<ParsedHeader> {
     let (&[command, family, high, low], rest) = bytes.split_first_chunk()?;
     let len = usize::from(u16::from_be_bytes([high, low]));

@@ -1,6 +1,7 @@
 //! Finds the leader at the source, and checks that the copy is the beginning of its log.
 //!
-//! A restored source can use an epoch again, so the last batch is compared too. If that batch has left the disk, only timestamps are compared.
+//! A restored source can use an epoch again, so the last batch is compared too. If that batch has
+//! left the disk, only timestamps are compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,8 @@ pub(super) struct LocalLog {
 }
 
 impl LocalLog {
-    /// Reads the bounds of the worker's local log and the header of its last batch, on a thread that may block. An empty log that is closed for being idle is not opened.
+    /// Reads the bounds of the worker's local log and the header of its last batch, on a thread
+    /// that may block. An empty log that is closed for being idle is not opened.
     pub(super) async fn read(worker: &PartitionWorker) -> Result<LocalLog, String> {
         let read = |partition: Arc<Partition>| {
             if let Some((start, end)) = partition.closed_log_offsets()
@@ -65,7 +67,8 @@ impl LocalLog {
             let start = log.log_start();
             let end = log.log_end();
             let last_batch = if start < end {
-                // With a size limit of 0, the read returns exactly the batch that has the last offset.
+                // With a size limit of 0, the read returns exactly the batch that has the last
+                // offset.
                 Some(BatchHeader::parse(&log.read(end - 1, end, 0)?.load()?)?)
             } else {
                 None
@@ -97,9 +100,11 @@ fn diverged_before(end: Offset) -> FetchBlocker {
     ))
 }
 
-/// Finds the source's leader of a mirrored partition, and checks that the local log is a prefix of the leader's. Returns where to fetch next.
+/// Finds the source's leader of a mirrored partition, and checks that the local log is a prefix of
+/// the leader's. Returns where to fetch next.
 ///
-/// If the source has deleted offsets that were not copied yet, decides whether to skip them, to restart the local log at the source's start, or to stop.
+/// If the source has deleted offsets that were not copied yet, decides whether to skip them, to
+/// restart the local log at the source's start, or to stop.
 #[env::boxed]
 pub(super) async fn verify_against_source(
     worker: &mut PartitionWorker,
@@ -145,12 +150,14 @@ pub(super) async fn verify_against_source(
             "the source tells no leader epoch".to_owned(),
         ))?;
 
-    // Copied batches keep the source's leader epochs, so the local epoch has to be raised above them first.
+    // Copied batches keep the source's leader epochs, so the local epoch has to be raised above
+    // them first.
     if epoch >= worker.leader_epoch && !is_disabled_for_test("epochs") {
         return Err(FetchBlocker::NeedsStep(MirrorStep::ExceedEpoch(epoch.0)));
     }
 
-    // Connect before the comparison, so that a restart of the source after the comparison ends this connection.
+    // Connect before the comparison, so that a restart of the source after the comparison ends this
+    // connection.
     let connection = clients.fetch_client.connect_to_node(node).await?;
     let removed_max_timestamp = max_timestamp_of_removed(worker, end)
         .filter(|_| last_batch.is_none() && end.0 > state.start);
@@ -289,9 +296,11 @@ pub(super) async fn verify_against_source(
     }
 }
 
-/// An upper bound for the timestamps of the mirrored records before offset `end`, for when none of them is left on the local disk. A newer record at the source shows that its log was replaced.
+/// An upper bound for the timestamps of the mirrored records before offset `end`, for when none of
+/// them is left on the local disk. A newer record at the source shows that its log was replaced.
 ///
-/// The bound comes from tiered storage, or else from the topic's retention. `None` if there is neither.
+/// The bound comes from tiered storage, or else from the topic's retention. `None` if there is
+/// neither.
 fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64> {
     if let Some(remote_log) = worker
         .partition
@@ -306,7 +315,8 @@ fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64
     if !config.cleanup.delete || worker.can_skip_gaps() {
         return None;
     }
-    // The records can be newer than the retention allows: it may have been shorter, or an operator may have deleted them. But none is newer than the last time at which the copy was in sync.
+    // The records can be newer than the retention allows: it may have been shorter, or an operator
+    // may have deleted them. But none is newer than the last time at which the copy was in sync.
     Some(
         worker
             .mirrors
@@ -317,7 +327,9 @@ fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64
     )
 }
 
-/// Whether `source` can be the source cluster's batch at the last offset of the copied batch `local`. Compaction or another cleanup may have rewritten either, which changes its CRC, or removed the source's batch.
+/// Whether `source` can be the source cluster's batch at the last offset of the copied batch
+/// `local`. Compaction or another cleanup may have rewritten either, which changes its CRC, or
+/// removed the source's batch.
 fn batches_match(local: &BatchHeader, source: &BatchHeader) -> bool {
     let identity = |header: &BatchHeader| {
         (

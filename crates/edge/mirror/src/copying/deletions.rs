@@ -1,10 +1,13 @@
 //! Checks that the copy of a compacted partition lacks no deletion.
 //!
-//! The source does not wait for a mirror. If the copy is behind for longer than `delete.retention.ms`, a gap may have held a tombstone.
-//! But compaction removes a value before its tombstone, and aborted records before their marker. So nothing is lacking if the source
-//! still has each copied record that is the last of its key. The copy goes on past such a gap, and both logs are compared afterwards.
+//! The source does not wait for a mirror. If the copy is behind for longer than
+//! `delete.retention.ms`, a gap may have held a tombstone. But compaction removes a value before
+//! its tombstone, and aborted records before their marker. So nothing is lacking if the source
+//! still has each copied record that is the last of its key. The copy goes on past such a gap, and
+//! both logs are compared afterwards.
 //!
-//! Invariant: the metadata has the flag `needs_deletion_check` from before the first append past such a gap until the check has passed. Meanwhile the partition is not sealed.
+//! Invariant: the metadata has the flag `needs_deletion_check` from before the first append past
+//! such a gap until the check has passed. Meanwhile the partition is not sealed.
 
 mod comparison;
 pub(super) mod state;
@@ -27,9 +30,12 @@ use crate::limits::CHECKED_BYTES_MAX;
 
 const MISSED_DELETIONS_REASON: &str = "the copy was behind for longer than the source's delete.retention.ms, so it may lack deletions";
 
-/// Prepares to append past an offset gap in a compacted source, where a tombstone may have been removed before it was copied. Flags the partition in the metadata, so that both logs are compared later.
+/// Prepares to append past an offset gap in a compacted source, where a tombstone may have been
+/// removed before it was copied. Flags the partition in the metadata, so that both logs are
+/// compared later.
 ///
-/// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
+/// The outer error is temporary. The inner one is permanent, and is the reason to stop the
+/// partition.
 pub(super) async fn prepare_append_after_gap(
     worker: &mut PartitionWorker,
 ) -> Result<Result<(), String>, String> {
@@ -47,7 +53,8 @@ pub(super) async fn prepare_append_after_gap(
         return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
     };
 
-    // Compare the open transactions right now. If the gap has swallowed the marker of one, the producer's next marker would wrongly commit or abort it.
+    // Compare the open transactions right now. If the gap has swallowed the marker of one, the
+    // producer's next marker would wrongly commit or abort it.
     let LocalLog {
         start,
         last_stable,
@@ -80,7 +87,9 @@ pub(super) async fn prepare_append_after_gap(
     Ok(Ok(()))
 }
 
-/// Compares the next part of the local and the source log, to check that the mirror of a compacted partition has missed no tombstone. `rate` limits the bytes per second. Returns a state change for the controller once the check has passed or failed, and `None` while it goes on.
+/// Compares the next part of the local and the source log, to check that the mirror of a compacted
+/// partition has missed no tombstone. `rate` limits the bytes per second. Returns a state change
+/// for the controller once the check has passed or failed, and `None` while it goes on.
 #[env::boxed]
 pub(super) async fn advance_deletion_check(
     worker: &mut PartitionWorker,
@@ -148,14 +157,16 @@ pub(super) async fn advance_deletion_check(
     }))
 }
 
-/// Deletes the local records that retention has deleted at the source while the partition's initial copy was running. The check for missed tombstones would otherwise take them for deleted keys.
+/// Deletes the local records that retention has deleted at the source while the partition's initial
+/// copy was running. The check for missed tombstones would otherwise take them for deleted keys.
 async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
     let trim_offset = worker.source_start.min(worker.partition.high_watermark());
     if trim_offset <= worker.partition.log_start() {
         return Ok(());
     }
 
-    // Look at the last batch to delete. If its offset is in a gap, this reads the next batch, whose later timestamp only makes the deletion less likely.
+    // Look at the last batch to delete. If its offset is in a gap, this reads the next batch, whose
+    // later timestamp only makes the deletion less likely.
     let newest = read_local_batches(
         worker,
         trim_offset - 1,
@@ -182,7 +193,8 @@ async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// Reads batches of the local copy from `from` to `end`, up to `bytes_max`. Returns at least one batch if there is any.
+/// Reads batches of the local copy from `from` to `end`, up to `bytes_max`. Returns at least one
+/// batch if there is any.
 async fn read_local_batches(
     worker: &PartitionWorker,
     from: Offset,
@@ -204,7 +216,8 @@ async fn read_local_batches(
     outcome.map_err(|error| format!("the copy cannot be read: {error}"))
 }
 
-/// Reads the next batches of the local and the source log, from where `comparison` stands up to `end` at most, and compares them. Returns how many bytes the source has sent.
+/// Reads the next batches of the local and the source log, from where `comparison` stands up to
+/// `end` at most, and compares them. Returns how many bytes the source has sent.
 ///
 /// The outer error is temporary. The inner one says that the copy may have missed a tombstone.
 async fn compare_next_batches(

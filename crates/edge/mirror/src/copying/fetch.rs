@@ -1,4 +1,5 @@
-//! Fetches the next batches of some partitions from one node of the source, and appends them as they are.
+//! Fetches the next batches of some partitions from one node of the source, and appends them as
+//! they are.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ struct NewBatches {
 }
 
 impl NewBatches {
-    /// Selects the whole batches in a fetch response that have offsets at or after `next_offset`, and records whether offsets are missing among them. Fails if a batch cannot be parsed.
+    /// Selects the whole batches in a fetch response that have offsets at or after `next_offset`,
+    /// and records whether offsets are missing among them. Fails if a batch cannot be parsed.
     fn select(bytes: &Bytes, mut next_offset: Offset) -> Result<NewBatches, String> {
         let mut new_batches = NewBatches::default();
         let mut start_byte = 0;
@@ -67,7 +69,8 @@ impl NewBatches {
     }
 }
 
-/// Sends one fetch to `node` of the source cluster for the partitions of all `workers`, and appends the batches to the local logs. Returns the workers and the number of bytes received.
+/// Sends one fetch to `node` of the source cluster for the partitions of all `workers`, and appends
+/// the batches to the local logs. Returns the workers and the number of bytes received.
 ///
 /// With a `rate` limit in bytes per second, the fetch asks for a quarter of it.
 #[env::boxed]
@@ -77,7 +80,8 @@ pub(super) async fn fetch_and_append(
     mut workers: Vec<PartitionWorker>,
     rate: Option<u64>,
 ) -> (Vec<PartitionWorker>, u64) {
-    // Those that have waited longest come first, as the response may be full before it reaches the last.
+    // Those that have waited longest come first, as the response may be full before it reaches the
+    // last.
     workers.sort_by_key(|worker| (worker.last_append_at, worker.key()));
     let Some((mirrors, connection)) = workers.first().and_then(|first| {
         Some((
@@ -121,7 +125,8 @@ pub(super) async fn fetch_and_append(
         return (workers, 0);
     }
 
-    // The first dead letter of a denied topic must not be readable here before that denial applies to it.
+    // The first dead letter of a denied topic must not be readable here before that denial applies
+    // to it.
     let has_records = responses.iter().flatten().any(|response| {
         response
             .records
@@ -155,9 +160,11 @@ pub(super) async fn fetch_and_append(
     (workers, bytes)
 }
 
-/// Handles one partition of the source cluster's fetch response: appends its new batches, and updates the worker's progress. `sent_ms` is when the fetch was sent.
+/// Handles one partition of the source cluster's fetch response: appends its new batches, and
+/// updates the worker's progress. `sent_ms` is when the fetch was sent.
 ///
-/// Returns how long to pause, so that copying leaves disk time for producers. `Err` is a temporary failure.
+/// Returns how long to pause, so that copying leaves disk time for producers. `Err` is a temporary
+/// failure.
 async fn handle_partition_response(
     worker: &mut PartitionWorker,
     response: PartitionData,
@@ -213,9 +220,11 @@ async fn handle_partition_response(
     Ok(outcome.unwrap_or_default())
 }
 
-/// Deletes the local records of a Kafka Streams repartition topic below the source's log `start`. Such a topic has no retention, so nothing else would delete them.
+/// Deletes the local records of a Kafka Streams repartition topic below the source's log `start`.
+/// Such a topic has no retention, so nothing else would delete them.
 ///
-/// The deletion waits for `TRIM_DELAY`, so that the group's offsets are copied first. A topic with tiered storage is left alone.
+/// The deletion waits for `TRIM_DELAY`, so that the group's offsets are copied first. A topic with
+/// tiered storage is left alone.
 async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> Result<(), String> {
     let partition = worker.partition.clone();
     let now = worker.now();
@@ -249,9 +258,11 @@ async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> 
         .map_err(|error| error.to_string())
 }
 
-/// Appends batches from the source to the mirrored partition, unchanged and at the same offsets. Returns the pause that the disk's budget for background work demands.
+/// Appends batches from the source to the mirrored partition, unchanged and at the same offsets.
+/// Returns the pause that the disk's budget for background work demands.
 ///
-/// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
+/// The outer error is temporary. The inner one is permanent, and is the reason to stop the
+/// partition.
 async fn append_batches(
     worker: &mut PartitionWorker,
     new_batches: NewBatches,
@@ -296,7 +307,8 @@ async fn append_batches(
         return Ok(Err(reason));
     }
 
-    // The local leader epoch has to stay above those of the copied batches, so have it raised first.
+    // The local leader epoch has to stay above those of the copied batches, so have it raised
+    // first.
     if let Some(source_epoch) = new_batches
         .highest_epoch
         .filter(|highest| *highest >= epoch && !is_disabled_for_test("epochs"))
@@ -405,7 +417,8 @@ mod tests {
 
     #[test]
     fn an_old_record_format_is_named_with_its_cure() {
-        // The offset, the size, a checksum, the format, attributes, a timestamp, and neither key nor value.
+        // The offset, the size, a checksum, the format, attributes, a timestamp, and neither key
+        // nor value.
         let message = [
             &7_i64.to_be_bytes()[..],
             &22_i32.to_be_bytes(),

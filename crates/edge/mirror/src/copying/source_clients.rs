@@ -10,7 +10,8 @@ use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionD
 use super::worker::PartitionWorker;
 use crate::source::{FETCH_WITH_EPOCH, Source, fetch_isolation_level};
 
-/// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic apart.
+/// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic
+/// apart.
 const LAST_VERSION_WITH_TOPIC_NAMES: i16 = 12;
 /// A large response may take long on a slow link.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,7 +25,9 @@ pub(super) struct SourceClients {
 /// One partition in a fetch: the epoch of its leader at the source, and the offset.
 pub(super) type FetchPosition<'a> = (&'a PartitionWorker, LeaderEpoch, Offset);
 
-/// Sends one Fetch request to a node of the source cluster. Returns the response for each of the `positions`, in their order, and the throttle time. A partition that the source left out is `None`.
+/// Sends one Fetch request to a node of the source cluster. Returns the response for each of the
+/// `positions`, in their order, and the throttle time. A partition that the source left out is
+/// `None`.
 pub(super) async fn send_fetch(
     connection: &Connection,
     positions: &[FetchPosition<'_>],

@@ -1,4 +1,5 @@
-//! All that a partition worker does beside fetching: the comparison with the source, state changes in the metadata, and the end of a promotion.
+//! All that a partition worker does beside fetching: the comparison with the source, state changes
+//! in the metadata, and the end of a promotion.
 
 use broker::append::wait_for_acks;
 use env::clock::timeout;
@@ -12,9 +13,11 @@ use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::MirrorService;
 use crate::planted::is_disabled_for_test;
 
-/// Runs one slow `action` for a mirrored partition: verifies its log against the source's, advances the check for missed tombstones, or prepares to open it for writes.
+/// Runs one slow `action` for a mirrored partition: verifies its log against the source's, advances
+/// the check for missed tombstones, or prepares to open it for writes.
 ///
-/// Stores the result in the worker: where to fetch next, a state change (step) for the controller, or a failure. `rate` is the mirror's limit in bytes per second.
+/// Stores the result in the worker: where to fetch next, a state change (step) for the controller,
+/// or a failure. `rate` is the mirror's limit in bytes per second.
 pub(super) async fn run_slow_action(
     worker: &mut PartitionWorker,
     action: NextAction,
@@ -71,7 +74,8 @@ pub(super) async fn run_slow_action(
     }
 }
 
-/// Submits the state changes (steps) of many mirrored partitions to the controller in one operation, and returns their workers.
+/// Submits the state changes (steps) of many mirrored partitions to the controller in one
+/// operation, and returns their workers.
 pub(super) async fn submit_worker_steps(
     mirrors: &MirrorService,
     batch: Vec<(PartitionWorker, MirrorStep)>,
@@ -91,7 +95,8 @@ pub(super) async fn submit_worker_steps(
     for worker in &mut workers {
         worker.pending_step = None;
         match &outcome {
-            // The controller ignores a state change that comes too late. Pause briefly, so that the worker does not repeat it in a tight loop.
+            // The controller ignores a state change that comes too late. Pause briefly, so that the
+            // worker does not repeat it in a tight loop.
             Ok(()) => worker.paused_until = worker.now() + RETRY_PAUSE / 20,
             Err(error) => worker.fail(&error.message),
         }
@@ -99,7 +104,9 @@ pub(super) async fn submit_worker_steps(
     workers
 }
 
-/// Advances a mirrored partition towards taking writes, at the end of a promotion. That takes two state changes. `Seal` ends copying, and records the log end offset. `Open` allows writes, once the transactions that were open at the source are aborted.
+/// Advances a mirrored partition towards taking writes, at the end of a promotion. That takes two
+/// state changes. `Seal` ends copying, and records the log end offset. `Open` allows writes, once
+/// the transactions that were open at the source are aborted.
 ///
 /// Returns the next state change for the controller, once the in-sync replicas have the whole log.
 async fn prepare_opening(worker: &PartitionWorker) -> Result<MirrorStep, String> {

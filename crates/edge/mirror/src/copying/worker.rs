@@ -22,7 +22,8 @@ const CHECKPOINT_INTERVAL_MS: std::ops::RangeInclusive<i64> = 2_000..=3_600_000;
 
 pub(super) type PartitionKey = (TopicId, i32);
 
-/// The leader at the source, on the connection and in the epoch in which the logs were compared. If either ends, they are compared again.
+/// The leader at the source, on the connection and in the epoch in which the logs were compared. If
+/// either ends, they are compared again.
 pub(super) struct FetchCursor {
     pub(super) source_node: i32,
     pub(super) connection: Connection,
@@ -71,7 +72,8 @@ pub(super) struct PartitionWorker {
     pub(super) progress: Progress,
     /// The oldest observed bounds of the source whose end the replicas here have not reached.
     pub(super) pending_bounds: Option<SourceBounds>,
-    /// Monotonic times: since when the source's end stands still, since when the logs do not match, and the end of a pause.
+    /// Monotonic times: since when the source's end stands still, since when the logs do not match,
+    /// and the end of a pause.
     pub(super) source_idle_since: Option<Duration>,
     mismatch_since: Option<Duration>,
     pub(super) paused_until: Duration,
@@ -87,7 +89,8 @@ pub(super) struct PartitionWorker {
     stop_reason: Option<String>,
     /// When the worker last got records. Those that have waited longest come first in a fetch.
     pub(super) last_append_at: Duration,
-    /// Where the source of a topic for repartitioning began, and the monotonic time from which the copy may begin there too.
+    /// Where the source of a topic for repartitioning began, and the monotonic time from which the
+    /// copy may begin there too.
     pub(super) pending_trim: Option<(Offset, Duration)>,
     /// Where the source's log began at its last response.
     pub(super) source_start: Offset,
@@ -95,7 +98,8 @@ pub(super) struct PartitionWorker {
 }
 
 impl PartitionWorker {
-    /// Creates the worker that mirrors a partition in its current leader epoch. It inherits the progress of `previous`, this node's worker for an earlier epoch.
+    /// Creates the worker that mirrors a partition in its current leader epoch. It inherits the
+    /// progress of `previous`, this node's worker for an earlier epoch.
     pub(super) fn new(
         mirrors: Arc<MirrorService>,
         partition: Arc<Partition>,
@@ -166,12 +170,14 @@ impl PartitionWorker {
         self.mirrors.progress.lock().insert(self.key(), progress);
     }
 
-    /// Records a failure that begins now. After a pause, the worker starts again by comparing its log with the source's.
+    /// Records a failure that begins now. After a pause, the worker starts again by comparing its
+    /// log with the source's.
     pub(super) fn fail(&mut self, problem: impl Into<String>) {
         self.fail_since(self.mirrors.internal_client.now_ms(), problem);
     }
 
-    /// Records the failure of an attempt that began at `began_ms`. After a pause, the worker starts again by comparing its log with the source's.
+    /// Records the failure of an attempt that began at `began_ms`. After a pause, the worker starts
+    /// again by comparing its log with the source's.
     pub(super) fn fail_since(&mut self, began_ms: i64, problem: impl Into<String>) {
         self.paused_until = self.now() + RETRY_PAUSE;
         self.cursor = None;
@@ -181,7 +187,8 @@ impl PartitionWorker {
         self.publish_progress();
     }
 
-    /// Records that the local log does not match the source's. A node of the source may only be behind, so the partition is stopped only if mismatches go on for [`DOUBT`].
+    /// Records that the local log does not match the source's. A node of the source may only be
+    /// behind, so the partition is stopped only if mismatches go on for [`DOUBT`].
     pub(super) fn record_mismatch(&mut self, reason: String) {
         let now = self.now();
         self.fail(&reason);
@@ -192,7 +199,8 @@ impl PartitionWorker {
         }
     }
 
-    /// Clears any mismatch and the reported problem, after a response of the source that matches the local log. A failing check for missed tombstones keeps its problem.
+    /// Clears any mismatch and the reported problem, after a response of the source that matches
+    /// the local log. A failing check for missed tombstones keeps its problem.
     pub(super) fn record_success(&mut self) {
         self.mismatch_since = None;
         self.stop_reason = None;
@@ -221,7 +229,8 @@ impl PartitionWorker {
         })
     }
 
-    /// Kafka Streams gives a topic for repartitioning no retention, and deletes what it has read of it.
+    /// Kafka Streams gives a topic for repartitioning no retention, and deletes what it has read of
+    /// it.
     pub(super) fn is_repartition_topic(&self) -> bool {
         self.partition.id().topic.ends_with("-repartition")
             && self.source_config("retention.ms") == Some("-1")
@@ -242,7 +251,8 @@ impl PartitionWorker {
             .unwrap_or_default()
     }
 
-    /// Whether retention explains that the source has deleted a record with this timestamp before it was mirrored. That is only accepted during the partition's initial copy.
+    /// Whether retention explains that the source has deleted a record with this timestamp before
+    /// it was mirrored. That is only accepted during the partition's initial copy.
     ///
     /// The local retention must also be short enough to delete the record, by size or by age.
     pub(super) fn is_explained_by_retention(&self, timestamp_ms: i64) -> bool {
@@ -284,9 +294,11 @@ impl PartitionWorker {
             .max(self.checkpoint_ms)
     }
 
-    /// Reloads the partition's mirror state from the metadata image, and updates when the copy was last in sync.
+    /// Reloads the partition's mirror state from the metadata image, and updates when the copy was
+    /// last in sync.
     ///
-    /// `pending_bounds` has the source's end offset at an earlier fetch. Once the local high watermark reaches that offset, the copy has all that the source had at that time.
+    /// `pending_bounds` has the source's end offset at an earlier fetch. Once the local high
+    /// watermark reaches that offset, the copy has all that the source had at that time.
     pub(super) fn refresh(&mut self, image: &Image) {
         let topic = image.topic_by_id(self.key().0);
         let current_partition = topic
@@ -333,9 +345,12 @@ impl PartitionWorker {
         }
     }
 
-    /// Decides what the worker of a mirrored partition does next, from the partition's phase, the mirror's `stage` and the progress of the copy. A step is a change of the partition's state that goes to the controller.
+    /// Decides what the worker of a mirrored partition does next, from the partition's phase, the
+    /// mirror's `stage` and the progress of the copy. A step is a change of the partition's state
+    /// that goes to the controller.
     ///
-    /// A promotion first seals each partition, which ends its copying, and then opens it for writes.
+    /// A promotion first seals each partition, which ends its copying, and then opens it for
+    /// writes.
     pub(super) fn next_action(&mut self, stage: MirrorStage, now: Duration) -> NextAction {
         if now < self.paused_until {
             return NextAction::Wait;
@@ -414,7 +429,8 @@ impl PartitionWorker {
             && state.synced_ms == 0
             && cursor.log_end.0 <= state.start;
 
-        // The first sync time that is stored ends the initial copy. From then on, the partition skips nothing by itself.
+        // The first sync time that is stored ends the initial copy. From then on, the partition
+        // skips nothing by itself.
         let is_checkpoint_due = if flags.is_initial_copy || is_new {
             has_caught_up
         } else {
@@ -422,7 +438,8 @@ impl PartitionWorker {
                 .is_some_and(|retention_ms| is_overdue(retention_ms, synced_ms))
         };
 
-        // An empty log has no batch to compare, so the next comparison needs the time of the last sync.
+        // An empty log has no batch to compare, so the next comparison needs the time of the last
+        // sync.
         let is_emptied = high_watermark.0 > state.start
             && self.partition.log_start() == high_watermark
             && self.checkpointed_empty_end != Some(high_watermark)

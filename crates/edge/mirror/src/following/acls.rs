@@ -1,7 +1,7 @@
 //! Follows the source's ACLs on topics, groups and transactional ids.
 //!
-//! ACLs on the cluster are not copied: with them, the source could make anybody an administrator here.
-//! Those on topics are narrowed to the mirrored ones; see [`super::scope`].
+//! ACLs on the cluster are not copied: with them, the source could make anybody an administrator
+//! here. Those on topics are narrowed to the mirrored ones; see [`super::scope`].
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,11 @@ pub(crate) fn is_mirrored_kind(acl: &Acl) -> bool {
     )
 }
 
-/// Decides which of the source cluster's ACLs the mirror should install. It has installed `current` so far. Returns the ACLs to have, and those that this cluster's policy rejects.
+/// Decides which of the source cluster's ACLs the mirror should install. It has installed `current`
+/// so far. Returns the ACLs to have, and those that this cluster's policy rejects.
 ///
-/// If a deny ACL is rejected, no new allow ACL is added, because it might grant what the source denies.
+/// If a deny ACL is rejected, no new allow ACL is added, because it might grant what the source
+/// denies.
 fn plan_acls(
     source_acls: BTreeSet<Acl>,
     current: &BTreeSet<Acl>,
@@ -39,7 +41,9 @@ fn plan_acls(
     (desired, Vec::from_iter(rejected))
 }
 
-/// Copies the source cluster's revoked certificate keys and its ACLs on mirrored resources, and writes each change to the audit log. Returns a problem for each revocation or ACL that this cluster rejects, or an error if one of those ACLs is a denial.
+/// Copies the source cluster's revoked certificate keys and its ACLs on mirrored resources, and
+/// writes each change to the audit log. Returns a problem for each revocation or ACL that this
+/// cluster rejects, or an error if one of those ACLs is a denial.
 ///
 /// No sync follows the final one, so that also fails for a postponed revocation.
 pub(super) async fn sync_acls(

@@ -1,4 +1,5 @@
-//! What a promotion would leave behind. A promotion cannot be taken back, so a person reads this first. It changes nothing.
+//! What a promotion would leave behind. A promotion cannot be taken back, so a person reads this
+//! first. It changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -48,7 +49,8 @@ impl Check {
 /// An offset of some of the mirror's partitions.
 type Offsets = HashMap<TopicPartition, Offset>;
 
-/// Builds the checklist that an operator reads before promoting a mirror: what would be left behind at the source, with the warnings first. If the source cannot be checked, a warning says so.
+/// Builds the checklist that an operator reads before promoting a mirror: what would be left behind
+/// at the source, with the warnings first. If the source cannot be checked, a warning says so.
 #[env::boxed]
 pub(crate) async fn build_checklist(
     mirrors: &MirrorService,
@@ -113,7 +115,9 @@ fn never_copied_check(choice: &Choice) -> Check {
     Check::info("never_follows", text)
 }
 
-/// Compares the source cluster with this one, for the checklist that an operator reads before promoting a mirror. Returns entries about records that the source has deleted, about consumer groups, and about topics that are not copied.
+/// Compares the source cluster with this one, for the checklist that an operator reads before
+/// promoting a mirror. Returns entries about records that the source has deleted, about consumer
+/// groups, and about topics that are not copied.
 async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientError> {
     let image = sync.image();
     let mut partitions = Vec::new();
@@ -139,7 +143,8 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
         }
     }
 
-    // Describing ACLs needs the same permission as listing all groups, so its error shows whether the list was complete.
+    // Describing ACLs needs the same permission as listing all groups, so its error shows whether
+    // the list was complete.
     let error_code = sync
         .source_admin()
         .list_acls()
@@ -154,7 +159,8 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     Ok(checks)
 }
 
-/// Builds an entry of the promotion checklist for each mirrored topic that still has offsets which the source cluster has deleted.
+/// Builds an entry of the promotion checklist for each mirrored topic that still has offsets which
+/// the source cluster has deleted.
 async fn check_deleted_records(
     sync: &SyncContext<'_>,
     partitions: &[TopicPartition],
@@ -198,7 +204,8 @@ struct GroupChecker<'a> {
     source_ends: Offsets,
 }
 
-/// The entries about groups in the checklist before a promotion: checks each group of the source, and finds the selected groups that have offsets only in this cluster.
+/// The entries about groups in the checklist before a promotion: checks each group of the source,
+/// and finds the selected groups that have offsets only in this cluster.
 async fn check_groups(
     sync: &SyncContext<'_>,
     partitions: &[TopicPartition],
@@ -217,7 +224,8 @@ async fn check_groups(
         )
         .await,
     };
-    // A broker of the source that cannot be reached is an error, because its groups would be missing.
+    // A broker of the source that cannot be reached is an error, because its groups would be
+    // missing.
     let source_groups = sync.source_admin().list_groups_on_brokers(true).await?;
     let mut local_only_groups = Admin::new(&sync.local_cluster).list_groups().await?;
     let source_ids = BTreeSet::from_iter(source_groups.iter().map(|group| &group.id));
@@ -290,7 +298,8 @@ impl GroupChecker<'_> {
             .collect())
     }
 
-    /// Checks one group of the source before a promotion: whether it still has members there, and whether its offsets are missing or behind in this cluster.
+    /// Checks one group of the source before a promotion: whether it still has members there, and
+    /// whether its offsets are missing or behind in this cluster.
     async fn check_source_group(&self, group: &GroupListing) -> Result<Vec<Check>, ClientError> {
         let id = &group.id;
         let source_offsets = self
@@ -339,7 +348,8 @@ impl GroupChecker<'_> {
         Ok(checks)
     }
 
-    /// Tells the operator how to have the offsets of group `id` copied. `walser mirror set` replaces the patterns, so the advice repeats the present ones.
+    /// Tells the operator how to have the offsets of group `id` copied. `walser mirror set`
+    /// replaces the patterns, so the advice repeats the present ones.
     fn how_to_include(&self, id: &str) -> String {
         let present = &self.sync.mirror.choice.groups;
         if patterns::matches(present, id) {
@@ -354,7 +364,8 @@ impl GroupChecker<'_> {
         )
     }
 
-    /// Whether a group has members at the source that read the mirror's topics. `source_offsets` are its offsets in those topics.
+    /// Whether a group has members at the source that read the mirror's topics. `source_offsets`
+    /// are its offsets in those topics.
     async fn is_active(
         &self,
         group: &GroupListing,

@@ -1,4 +1,5 @@
-//! Syncs the offsets of groups, and the start offsets of share groups. None passes the end of the copy, so no consumer skips records after a promotion.
+//! Syncs the offsets of groups, and the start offsets of share groups. None passes the end of the
+//! copy, so no consumer skips records after a promotion.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -45,9 +46,11 @@ pub(super) struct GroupsOutcome {
     pub(super) is_complete: bool,
 }
 
-/// Copies the committed offsets of the mirror's groups from the source cluster, capped at the local log ends, and reports the groups that cannot be copied.
+/// Copies the committed offsets of the mirror's groups from the source cluster, capped at the local
+/// log ends, and reports the groups that cannot be copied.
 ///
-/// The final sync, before a promotion, needs all nodes of the source, waits for the offsets of open transactions, and writes all offsets anew.
+/// The final sync, before a promotion, needs all nodes of the source, waits for the offsets of open
+/// transactions, and writes all offsets anew.
 pub(super) async fn sync_group_offsets(
     sync: &SyncContext<'_>,
     cache: &mut GroupCache,
@@ -59,7 +62,8 @@ pub(super) async fn sync_group_offsets(
             is_complete: true,
         };
     }
-    // Forget what was copied now and then, so that all offsets are committed again and do not expire.
+    // Forget what was copied now and then, so that all offsets are committed again and do not
+    // expire.
     if cache
         .recommit_at
         .as_ref()
@@ -114,7 +118,8 @@ pub(super) async fn sync_group_offsets(
     }
 
     let image = sync.image();
-    // Until its leader has compared the logs, the offsets of a partition may be those of other records.
+    // Until its leader has compared the logs, the offsets of a partition may be those of other
+    // records.
     let verified = sync
         .mirrors
         .verified_partitions(&image, sync.mirror_name)
@@ -168,7 +173,8 @@ pub(super) async fn sync_group_offsets(
     {
         match copied {
             Ok((capped, local_offsets)) => {
-                // `capped` omits a partition that has not responded here, although the source has its offset.
+                // `capped` omits a partition that has not responded here, although the source has
+                // its offset.
                 let is_comparable = |partition: &TopicPartition| {
                     is_copied(partition)
                         && (ends.contains_key(partition) || !partitions.contains(partition))
@@ -212,7 +218,9 @@ pub(super) async fn sync_group_offsets(
     outcome
 }
 
-/// Warns about groups whose offsets in `local_cluster` are ahead of the last ones seen at the mirror's source. Their consumers would skip records after a promotion. It uses the `cache`, so it needs no connection to the source.
+/// Warns about groups whose offsets in `local_cluster` are ahead of the last ones seen at the
+/// mirror's source. Their consumers would skip records after a promotion. It uses the `cache`, so
+/// it needs no connection to the source.
 pub(super) async fn groups_ahead_of_source(
     local_cluster: &Cluster,
     cache: &GroupCache,
@@ -236,7 +244,8 @@ pub(super) async fn groups_ahead_of_source(
     warnings.collect()
 }
 
-/// Reads the offsets of a group, or the start offsets of a share group. The final sync before a promotion waits for the offsets of open transactions.
+/// Reads the offsets of a group, or the start offsets of a share group. The final sync before a
+/// promotion waits for the offsets of open transactions.
 async fn read_group_offsets(
     admin: Admin,
     GroupKey { id, is_share }: &GroupKey,
@@ -259,7 +268,8 @@ fn empty_if_group_missing(error: ClientError) -> Result<Vec<CommittedOffset>, Cl
     }
 }
 
-/// Fetches the committed offsets of a group, or the start offsets of a share group. A missing group has none.
+/// Fetches the committed offsets of a group, or the start offsets of a share group. A missing group
+/// has none.
 pub async fn fetch_group_offsets(
     admin: &Admin,
     id: &str,
@@ -306,7 +316,9 @@ pub async fn set_group_offsets(
     }
 }
 
-/// Commits the source cluster's offsets of one group in this cluster, capped at the local log end offsets in `ends`. `last_copied` has the offsets of the previous sync; those that are unchanged in both clusters are not committed again.
+/// Commits the source cluster's offsets of one group in this cluster, capped at the local log end
+/// offsets in `ends`. `last_copied` has the offsets of the previous sync; those that are unchanged
+/// in both clusters are not committed again.
 ///
 /// Returns the capped offsets, and the offsets that the group had here before.
 async fn copy_offsets(
@@ -332,7 +344,8 @@ async fn copy_offsets(
     });
     let capped_offsets = Offsets::from_iter(capped);
 
-    // Read the local offsets too: a failover test may have moved the group here, and its real members would then skip records.
+    // Read the local offsets too: a failover test may have moved the group here, and its real
+    // members would then skip records.
     let local_offsets = read_group_offsets(local_admin.clone(), group, SyncKind::Periodic).await?;
     let local_offsets = HashMap::<_, _>::from_iter(
         local_offsets

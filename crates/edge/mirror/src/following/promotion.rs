@@ -1,7 +1,7 @@
 //! The controller's part of a promotion.
 //!
-//! The leaders seal their partitions one by one. So before any takes a write, one more look checks that the source has not moved, and
-//! copies the offsets, ACLs and schemas that go with these ends.
+//! The leaders seal their partitions one by one. So before any takes a write, one more look checks
+//! that the source has not moved, and copies the offsets, ACLs and schemas that go with these ends.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,8 @@ use crate::mirrors::MirrorService;
 
 type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 
-/// The partitions of the mirror `name` that have stopped copying for a promotion, which makes them writable. Each has its seal, which records the local and the source's end offset at that moment.
+/// The partitions of the mirror `name` that have stopped copying for a promotion, which makes them
+/// writable. Each has its seal, which records the local and the source's end offset at that moment.
 fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
     let partitions = image.topics_of_mirror(name).flat_map(|topic| {
         topic
@@ -43,7 +44,9 @@ pub(super) fn are_all_sealed(sync: &SyncContext<'_>) -> bool {
         .all(|(_, state)| matches!(state.phase, MirrorPhase::Sealed(_)))
 }
 
-/// The last sync of a mirror's promotion, once all partitions have stopped copying (are sealed). Copies the group offsets, configs, ACLs and schemas. Then lets the partitions open for writes, unless the source has new records.
+/// The last sync of a mirror's promotion, once all partitions have stopped copying (are sealed).
+/// Copies the group offsets, configs, ACLs and schemas. Then lets the partitions open for writes,
+/// unless the source has new records.
 ///
 /// Returns the problems that prevent this.
 #[env::boxed]
@@ -64,7 +67,8 @@ pub(super) async fn final_sync_and_release(
             .try_for_each(Err)?;
         acls::sync_acls(sync, SyncKind::Final).await?;
         schemas::sync_schemas(sync).await?;
-        // Check the source's ends last, so that no copied group offset points past the copied records.
+        // Check the source's ends last, so that no copied group offset points past the copied
+        // records.
         if unseal_outdated(sync, &sealed).await? {
             return Ok(());
         }
@@ -84,14 +88,17 @@ pub(super) async fn final_sync_and_release(
     releasing.await.err().into_iter().collect()
 }
 
-/// Unseals the partitions that have new records at the source, so that a waiting promotion keeps copying.
+/// Unseals the partitions that have new records at the source, so that a waiting promotion keeps
+/// copying.
 pub(super) async fn resume_outdated_partitions(sync: &SyncContext<'_>) -> Result<(), String> {
     unseal_outdated(sync, &sealed_partitions(&sync.image(), sync.mirror_name))
         .await
         .map(drop)
 }
 
-/// During a promotion, partitions stop copying (are sealed) once they have all records. This lets those copy again whose end offset at the source has changed since, or is unknown. Returns whether there were any.
+/// During a promotion, partitions stop copying (are sealed) once they have all records. This lets
+/// those copy again whose end offset at the source has changed since, or is unknown. Returns
+/// whether there were any.
 async fn unseal_outdated(
     sync: &SyncContext<'_>,
     sealed: &[SealedPartition],
@@ -117,7 +124,8 @@ async fn unseal_outdated(
         .map_err(|error| error.message)
 }
 
-/// Asks the source cluster for the high watermark of each partition that has stopped copying for a promotion. Leaves out those that do not respond.
+/// Asks the source cluster for the high watermark of each partition that has stopped copying for a
+/// promotion. Leaves out those that do not respond.
 async fn source_ends(
     sync: &SyncContext<'_>,
     sealed: &[SealedPartition],
@@ -132,9 +140,11 @@ async fn source_ends(
     .await
 }
 
-/// Fails if the source's leader has unreplicated records beyond the `seal`, the offset at which a promotion has stopped copying.
+/// Fails if the source's leader has unreplicated records beyond the `seal`, the offset at which a
+/// promotion has stopped copying.
 ///
-/// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current leader epoch includes such records.
+/// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current
+/// leader epoch includes such records.
 async fn ensure_no_unreplicated_records(
     sync: &SyncContext<'_>,
     topic_partition: &TopicPartition,
@@ -161,7 +171,8 @@ async fn ensure_no_unreplicated_records(
     }
 }
 
-/// Ends the promotion of a mirror: makes the copied schema subjects writable, and records the mirror as promoted once no partition is read-only. Needs no connection to the source cluster.
+/// Ends the promotion of a mirror: makes the copied schema subjects writable, and records the
+/// mirror as promoted once no partition is read-only. Needs no connection to the source cluster.
 #[env::boxed]
 pub(super) async fn finish_promotion(
     mirrors: &MirrorService,
@@ -195,7 +206,8 @@ pub(super) async fn finish_promotion(
     Ok(())
 }
 
-/// The source's end offsets after the last `walser mirror copy-back`, which copies records back to the former source. That command has already reported the source's own records below them.
+/// The source's end offsets after the last `walser mirror copy-back`, which copies records back to
+/// the former source. That command has already reported the source's own records below them.
 async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition, i64> {
     let group = format!("{COPY_BACK_GROUP}{}", sync.mirror_name);
     let offsets =
@@ -208,7 +220,8 @@ async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition,
     ends.collect()
 }
 
-/// Describes the records that the source cluster has received after the mirror was promoted, and that were therefore never copied. One line for each partition.
+/// Describes the records that the source cluster has received after the mirror was promoted, and
+/// that were therefore never copied. One line for each partition.
 pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String> {
     let Ok(topics) = sync.source.cluster.topics().await else {
         return Vec::new();
@@ -221,7 +234,9 @@ pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String>
     }));
     let mut sealed = sealed_partitions(&sync.image(), sync.mirror_name);
 
-    // The seal, which records where copying ended, has an epoch above all of the source's. The source only reaches it after a failback has made it a mirror of this cluster. Its new records then come from here, so leave those partitions out.
+    // The seal, which records where copying ended, has an epoch above all of the source's. The
+    // source only reaches it after a failback has made it a mirror of this cluster. Its new records
+    // then come from here, so leave those partitions out.
     sealed.retain(|(topic_partition, _, seal)| {
         let epoch = source_epochs
             .get(&(&*topic_partition.topic, topic_partition.partition))

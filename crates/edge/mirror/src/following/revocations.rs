@@ -1,5 +1,6 @@
-//! Copies the revoked certificate keys of a Walser source. Both clusters may trust the same CA, and the copied ACLs would then give a
-//! revoked key its permissions here. A revocation is never taken back, so that of a key which a node here uses is postponed.
+//! Copies the revoked certificate keys of a Walser source. Both clusters may trust the same CA, and
+//! the copied ACLs would then give a revoked key its permissions here. A revocation is never taken
+//! back, so that of a key which a node here uses is postponed.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ pub(super) struct NotRevoked {
     pub(super) rejected: Vec<String>,
 }
 
-/// Asks a Walser source for its revoked certificate keys, and revokes them in this cluster too. Returns the keys that are not revoked, for example because a node here uses them.
+/// Asks a Walser source for its revoked certificate keys, and revokes them in this cluster too.
+/// Returns the keys that are not revoked, for example because a node here uses them.
 #[env::boxed]
 pub(super) async fn sync_revoked_keys(
     mirrors: &MirrorService,
@@ -42,7 +44,8 @@ pub(super) async fn sync_revoked_keys(
             outcome => outcome.map_err(|error| error.message)?,
         };
 
-    // Ask in every sync, even without a new key, so that the keys of a node are known when it goes down.
+    // Ask in every sync, even without a new key, so that the keys of a node are known when it goes
+    // down.
     let in_use = KeysInUse::gather(&mirrors.internal_client, &mirrors.node_keys).await;
     let guard = &mirrors.internal_client.guard;
     let caller = guard.local_node_caller();

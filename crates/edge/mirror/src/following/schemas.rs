@@ -1,4 +1,5 @@
-//! Follows the source's schemas, with their ids. A copied subject stays in the mode IMPORT, which refuses other new versions.
+//! Follows the source's schemas, with their ids. A copied subject stays in the mode IMPORT, which
+//! refuses other new versions.
 
 use client::Cluster;
 use registry::{DeletedFilter, Mode, RegistryCall};
@@ -9,7 +10,8 @@ use serde::de::IgnoredAny;
 use super::sync_context::SyncContext;
 use crate::source::NO_REGISTRY;
 
-/// This cluster's own schemas get ids so far above those of the source, which may give out more before the next sync.
+/// This cluster's own schemas get ids so far above those of the source, which may give out more
+/// before the next sync.
 const RESERVED_SOURCE_IDS: i32 = 1_000;
 
 fn registry_of(cluster: Cluster) -> RegistryClient {

@@ -53,15 +53,18 @@ impl<'a> AclScope<'a> {
         self.topics.mirrored.insert(topic);
     }
 
-    /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror from that source.
+    /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror
+    /// from that source.
     pub(crate) fn narrow_to_mirrored(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
         self.topics
             .narrow_acls(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
     }
 
-    /// Whether everything that an allow ACL on topics could grant access to, now or later, is mirrored from the source cluster. If not, copying it would open this cluster's own data.
+    /// Whether everything that an allow ACL on topics could grant access to, now or later, is
+    /// mirrored from the source cluster. If not, copying it would open this cluster's own data.
     ///
-    /// ACLs for MQTT, NATS, AMQP, schemas and Walser's other services are topic ACLs with a special name prefix. Most of those pass only on a standby, which mirrors all topics.
+    /// ACLs for MQTT, NATS, AMQP, schemas and Walser's other services are topic ACLs with a special
+    /// name prefix. Most of those pass only on a standby, which mirrors all topics.
     fn covers_only_mirrored(&self, acl: &Acl) -> bool {
         let name = acl.name.as_str();
         let is_standby = self.choices.iter().any(|choice| {
@@ -105,7 +108,8 @@ impl<'a> AclScope<'a> {
         } else if name.starts_with(SCHEMA_ACL_PREFIX) {
             is_standby || self.choices.iter().any(|choice| choice.schemas)
         } else if let Some(topic) = name.strip_prefix(COPIES_ACL_PREFIX) {
-            // This ACL lets a user read the copied records in `topic`, such as dead letters, so that topic has to be mirrored.
+            // This ACL lets a user read the copied records in `topic`, such as dead letters, so
+            // that topic has to be mirrored.
             self.pattern_is_mirrored(&Acl {
                 name: topic.to_owned(),
                 ..acl.clone()
@@ -117,7 +121,8 @@ impl<'a> AclScope<'a> {
         }
     }
 
-    /// Whether every topic that the ACL's name, prefix or wildcard can match is mirrored from the source.
+    /// Whether every topic that the ACL's name, prefix or wildcard can match is mirrored from the
+    /// source.
     fn pattern_is_mirrored(&self, acl: &Acl) -> bool {
         let prefix = match &*acl.name {
             name if acl.is_prefix => name,

@@ -11,7 +11,8 @@ use super::sync_context::{ErrorAsText, SyncContext, run_concurrently};
 
 type Settings = BTreeMap<String, String>;
 
-/// These settings are copied even where the source has its default, because this cluster's default may retain less.
+/// These settings are copied even where the source has its default, because this cluster's default
+/// may retain less.
 const RETENTION_KEYS: [&str; 5] = [
     "cleanup.policy",
     "delete.retention.ms",
@@ -19,7 +20,8 @@ const RETENTION_KEYS: [&str; 5] = [
     "retention.bytes",
     "retention.ms",
 ];
-/// The prefixes of the settings for replication, durability and tiers, which each cluster chooses itself.
+/// The prefixes of the settings for replication, durability and tiers, which each cluster chooses
+/// itself.
 const LOCAL_CONFIG_PREFIXES: [&str; 10] = [
     "durability",
     "flush.",
@@ -37,9 +39,11 @@ const SOURCE_DEFAULT_CONFIG: i8 = 5;
 /// Kafka's `ConfigSource` for a topic's own setting.
 const SOURCE_TOPIC_CONFIG: i8 = 1;
 
-/// Reads the configs of a topic at the source cluster. Returns two maps: all configs that a mirror copies, and those of them that a new local topic needs as topic-level overrides.
+/// Reads the configs of a topic at the source cluster. Returns two maps: all configs that a mirror
+/// copies, and those of them that a new local topic needs as topic-level overrides.
 ///
-/// A value that the topic inherits in both clusters gets no override. For a retention, an override would also delete messages that wait in a queue.
+/// A value that the topic inherits in both clusters gets no override. For a retention, an override
+/// would also delete messages that wait in a queue.
 pub(super) async fn read_source_configs(
     sync: &SyncContext<'_>,
     topic: &str,
@@ -64,7 +68,8 @@ pub(super) async fn read_source_configs(
             continue;
         };
 
-        // Skip defaults, except for retention, where the local default may keep less. Also skip replication, durability and tiering, which each cluster chooses itself.
+        // Skip defaults, except for retention, where the local default may keep less. Also skip
+        // replication, durability and tiering, which each cluster chooses itself.
         if (entry.source == SOURCE_DEFAULT_CONFIG && !RETENTION_KEYS.contains(&&*entry.name))
             || LOCAL_CONFIG_PREFIXES
                 .iter()
@@ -96,7 +101,8 @@ fn retains_less(key: &str, before: &str, after: &str) -> bool {
     }
 }
 
-/// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
+/// Describes the source's changes to a topic's settings that wait for an operator, because they
+/// would delete records here.
 pub(crate) fn describe_waiting_changes(topic: &TopicImage) -> impl Iterator<Item = String> {
     let settings = topic.mirror.iter().flat_map(|mirrored| {
         mirrored
@@ -125,7 +131,8 @@ pub(super) async fn sync_topic_configs(sync: &SyncContext<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Applies the source cluster's changes to the configs of one mirrored topic. A change that would delete records is only recorded as waiting for an operator.
+/// Applies the source cluster's changes to the configs of one mirrored topic. A change that would
+/// delete records is only recorded as waiting for an operator.
 async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Result<(), String> {
     let Some(mirrored) = &topic.mirror else {
         return Ok(());

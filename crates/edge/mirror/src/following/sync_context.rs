@@ -60,7 +60,8 @@ impl SyncContext<'_> {
     }
 }
 
-/// Looks up the offset for `spec` in each partition, without retries. Leaves out the partitions that do not respond.
+/// Looks up the offset for `spec` in each partition, without retries. Leaves out the partitions
+/// that do not respond.
 pub(super) async fn list_offsets_once(
     cluster: &Cluster,
     partitions: impl Iterator<Item = TopicPartition> + Send,

@@ -15,7 +15,8 @@ use crate::limits::SOURCE_WAIT;
 use crate::patterns;
 use crate::request::MirrorRequest;
 
-/// Creates the topics and partitions that the mirror selects and that are new at the source. Returns a problem for each topic that cannot be copied.
+/// Creates the topics and partitions that the mirror selects and that are new at the source.
+/// Returns a problem for each topic that cannot be copied.
 pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
     let (topics, image) = match sync.source.cluster.topics().await {
         Ok(topics) => (topics, sync.image()),
@@ -44,7 +45,8 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
                 }
             }
             _ if !patterns::selects_topic(&sync.mirror.choice, &source_topic.name) || queue_topic_names.contains(&*source_topic.name) => {}
-            // A standby may have declared the same stream queue. That is reported elsewhere, and no promotion waits for it.
+            // A standby may have declared the same stream queue. That is reported elsewhere, and no
+            // promotion waits for it.
             _ if has_local_stream_queue(&image, &source_topic.name) => {}
             Some((_, other)) => problems.push(format!("the topic {} belongs to the mirror {}; exclude it", source_topic.name, other.mirror)),
             _ if existing.is_some() => problems.push(format!(
@@ -74,7 +76,9 @@ fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
     queue.is_some_and(|queue| queue.owns_topic && queue.arguments.is_stream())
 }
 
-/// Explains why a mirror skips some of the source's topics in `names` although its patterns select them. Internal topics and those of AMQP queues are only mentioned if a pattern is their exact name.
+/// Explains why a mirror skips some of the source's topics in `names` although its patterns select
+/// them. Internal topics and those of AMQP queues are only mentioned if a pattern is their exact
+/// name.
 pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&str]) -> Vec<String> {
     let choice = &sync.mirror.choice;
     let image = sync.image();
@@ -105,7 +109,8 @@ pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&st
         .collect()
 }
 
-/// Copies the source cluster's ACLs before a mirrored topic is created, so that its deny ACLs are in force first. That is skipped if nobody here could read the topic yet.
+/// Copies the source cluster's ACLs before a mirrored topic is created, so that its deny ACLs are
+/// in force first. That is skipped if nobody here could read the topic yet.
 ///
 /// `acl_sync_result` caches the outcome, so that one sync serves all new topics.
 async fn sync_acls_before_creating(
@@ -133,7 +138,8 @@ async fn sync_acls_before_creating(
     }
 }
 
-/// Asks a Walser source which of its topics belong to AMQP queues. Those are not mirrored, because a copy would not know which messages are acknowledged.
+/// Asks a Walser source which of its topics belong to AMQP queues. Those are not mirrored, because
+/// a copy would not know which messages are acknowledged.
 async fn source_queue_topics(sync: &SyncContext<'_>) -> Result<BTreeSet<String>, String> {
     let node = sync.source.cluster.connect_to_any().await.err_to_string()?;
     if node.versions().feature(wire::WALSER).is_none() {
@@ -147,7 +153,8 @@ async fn source_queue_topics(sync: &SyncContext<'_>) -> Result<BTreeSet<String>,
         .map_err(|error| format!("the source does not name its queues: {}", error.message))
 }
 
-/// Creates the local copy of a source topic, or adds its new partitions, with the source's settings, log starts and leader epochs.
+/// Creates the local copy of a source topic, or adds its new partitions, with the source's
+/// settings, log starts and leader epochs.
 async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> Result<(), String> {
     let creating = async {
         let (settings, configs) = settings::read_source_configs(sync, &source_topic.name).await?;
@@ -164,7 +171,8 @@ async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> 
         )
         .await;
 
-        // A start or an epoch that is unknown now becomes 0. The partition's leader corrects it later.
+        // A start or an epoch that is unknown now becomes 0. The partition's leader corrects it
+        // later.
         let partitions = Vec::from_iter(source_topic.partitions.iter().map(|partition| {
             (
                 starts

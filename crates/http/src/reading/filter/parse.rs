@@ -69,7 +69,8 @@ impl<'a> Parser<'a> {
         invalid(format!("The filter needs {what} at character {column}."))
     }
 
-    /// Consumes `text` and the white space after it, if the input continues with it. Returns whether it did.
+    /// Consumes `text` and the white space after it, if the input continues with it. Returns
+    /// whether it did.
     fn eat(&mut self, text: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(text) else {
             return false;
@@ -108,7 +109,8 @@ impl<'a> Parser<'a> {
         Ok(Filter::All(terms))
     }
 
-    /// Parses a negation, an expression in parentheses, or a field with an optional test. A field alone tests that it exists.
+    /// Parses a negation, an expression in parentheses, or a field with an optional test. A field
+    /// alone tests that it exists.
     fn parse_term(&mut self, depth: usize) -> Result<Filter> {
         if depth > DEPTH_MAX {
             return Err(self.expected("less nesting"));
@@ -168,7 +170,8 @@ impl<'a> Parser<'a> {
         Ok(field)
     }
 
-    /// Parses the JSON path in a word such as `value.items[0].id`. Rejects the other parts of JSONPath, such as slices and filters, which would be taken for names and find nothing.
+    /// Parses the JSON path in a word such as `value.items[0].id`. Rejects the other parts of
+    /// JSONPath, such as slices and filters, which would be taken for names and find nothing.
     fn parse_json_path(&self, word: &str) -> Result<Vec<PathStep>> {
         let mut brackets = word
             .split('[')
@@ -195,7 +198,8 @@ impl<'a> Parser<'a> {
             .collect())
     }
 
-    /// Parses the literal after a comparison operator, and builds a test for null, a number, a time or a text. `accepts` tells which orderings satisfy the operator.
+    /// Parses the literal after a comparison operator, and builds a test for null, a number, a time
+    /// or a text. `accepts` tells which orderings satisfy the operator.
     fn parse_comparison(&mut self, field: Field, accepts: OrderingTest) -> Result<Filter> {
         let word = self.peek_word();
         // `== null` means that the field is missing or null.
@@ -253,7 +257,8 @@ impl<'a> Parser<'a> {
             .map_err(|error| invalid(format!("The filter's pattern is invalid: {error}.")))
     }
 
-    /// Parses a text in single or double quotes. A backslash escapes the quote and itself. Any other backslash stays, for patterns.
+    /// Parses a text in single or double quotes. A backslash escapes the quote and itself. Any
+    /// other backslash stays, for patterns.
     fn parse_quoted(&mut self) -> Result<String> {
         let mut chars = self.rest.chars();
         let mut text = String::new();

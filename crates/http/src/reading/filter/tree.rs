@@ -12,7 +12,8 @@ use serde_json::value::RawValue;
 use crate::reading::decoding::{DecodedPayload, DecodedRecord};
 use crate::reading::record::RecordView;
 
-/// Larger values are not read as JSON, because the index of their fields takes many times their size.
+/// Larger values are not read as JSON, because the index of their fields takes many times their
+/// size.
 const JSON_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) enum Filter {
@@ -50,7 +51,8 @@ pub(crate) enum Predicate {
     Matches(Regex),
     Text(fn(Ordering) -> bool, String),
     Number(fn(Ordering) -> bool, String),
-    /// A comparison with a date in milliseconds. If the date was quoted, its text is compared with fields that are not times.
+    /// A comparison with a date in milliseconds. If the date was quoted, its text is compared with
+    /// fields that are not times.
     Time(fn(Ordering) -> bool, i64, Option<String>),
 }
 
@@ -77,7 +79,8 @@ impl Filter {
         }
     }
 
-    /// Whether a record matches. A test of a key or value passes if its bytes do, or the JSON that its schema has decoded.
+    /// Whether a record matches. A test of a key or value passes if its bytes do, or the JSON that
+    /// its schema has decoded.
     pub fn matches(&self, record: &RecordView<'_>, decoded: &DecodedRecord) -> bool {
         match self {
             Filter::All(filters) => filters.iter().all(|filter| filter.matches(record, decoded)),
@@ -122,7 +125,8 @@ impl Filter {
                 };
                 match header_texts(ID_HEADER).next_back() {
                     Some(explicit_id) => explicit_id == id,
-                    // Without an id of its own, a message has one that is derived from its position. A copy keeps that of its original in a header.
+                    // Without an id of its own, a message has one that is derived from its
+                    // position. A copy keeps that of its original in a header.
                     None => {
                         let id = without_checksum(id);
                         header_texts(ORIGINAL_ID_HEADER)
@@ -142,7 +146,8 @@ fn as_written_or_unescaped(bytes: &[u8], test: impl Fn(&[u8]) -> bool) -> bool {
 }
 
 impl Field {
-    /// Whether this field passes `test` in the JSON that a schema has decoded. Only a key or a value can.
+    /// Whether this field passes `test` in the JSON that a schema has decoded. Only a key or a
+    /// value can.
     fn passes_decoded(&self, decoded: &DecodedRecord, test: &Predicate) -> bool {
         let (payload, path) = match self {
             Field::Key(path) => (&decoded.key, path),
@@ -153,7 +158,8 @@ impl Field {
             .is_some_and(|json| passes_at_path(json, path, test))
     }
 
-    /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
+    /// Whether this field of the raw record passes `test`. A field that is missing or null passes
+    /// no test.
     fn passes(&self, record: &RecordView<'_>, test: &Predicate) -> bool {
         let (bytes, path) = match self {
             Field::Key(path) => (record.key, &path[..]),
@@ -177,7 +183,8 @@ impl Field {
     }
 }
 
-/// Whether any value at `path` in `json` passes `test`. Tests the content of a JSON string, or the text of any other value.
+/// Whether any value at `path` in `json` passes `test`. Tests the content of a JSON string, or the
+/// text of any other value.
 fn passes_at_path(json: &str, path: &[PathStep], test: &Predicate) -> bool {
     let Some((step, rest)) = path.split_first() else {
         return match json {
@@ -195,7 +202,8 @@ fn passes_at_path(json: &str, path: &[PathStep], test: &Predicate) -> bool {
 }
 
 impl PathStep {
-    /// The children of a JSON array or object that this step selects. `None` if there is no such child, or the text is neither.
+    /// The children of a JSON array or object that this step selects. `None` if there is no such
+    /// child, or the text is neither.
     pub(super) fn select_children<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
         let list = || serde_json::from_str::<Vec<_>>(json).ok();
         let object = || serde_json::from_str::<BTreeMap<String, _>>(json).ok();
@@ -211,7 +219,8 @@ impl PathStep {
 }
 
 impl Predicate {
-    /// Whether the bytes of a field pass this test. In a comparison, `accepts` tells which orderings satisfy the operator.
+    /// Whether the bytes of a field pass this test. In a comparison, `accepts` tells which
+    /// orderings satisfy the operator.
     fn passes(&self, field: &[u8]) -> bool {
         match self {
             Predicate::Exists => true,
@@ -236,7 +245,8 @@ impl Predicate {
     }
 }
 
-/// Parses a field as a time in milliseconds since 1970. It may be a date, or a number of seconds or milliseconds.
+/// Parses a field as a time in milliseconds since 1970. It may be a date, or a number of seconds or
+/// milliseconds.
 fn parse_time(field: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(field).ok()?;
     let integer_part = text.split_once('.').map_or(text, |(integer, _)| integer);
@@ -246,7 +256,8 @@ fn parse_time(field: &[u8]) -> Option<i64> {
     )
 }
 
-/// Compares two decimal numbers. Integers are compared exactly, since ids often have more digits than a float keeps. `None` if one is no number.
+/// Compares two decimal numbers. Integers are compared exactly, since ids often have more digits
+/// than a float keeps. `None` if one is no number.
 fn compare_numbers(left: &[u8], right: &str) -> Option<Ordering> {
     let left = std::str::from_utf8(left).ok()?.trim();
     match (left.parse::<i128>(), right.parse::<i128>()) {

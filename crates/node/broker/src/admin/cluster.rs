@@ -56,7 +56,8 @@ pub enum ElectionType {
     Unclean,
 }
 
-/// Elects the replicas that an operator has chosen. Returns for each why it was not elected, if it was not.
+/// Elects the replicas that an operator has chosen. Returns for each why it was not elected, if it
+/// was not.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoverPartitions(pub Vec<LeaderChoice>);
 
@@ -185,13 +186,15 @@ impl ClusterOperation for Reassign {
     const AUDIT_NAME: &'static str = "AlterPartitionReassignments";
     type Output = Vec<Result<(), ControllerError>>;
 
-    /// Lists the old and the new replicas of each existing partition in the request, for the audit log.
+    /// Lists the old and the new replicas of each existing partition in the request, for the audit
+    /// log.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.partitions.iter().filter_map(|requested| {
             let topic = image.topic(&requested.topic)?;
             let old = &topic.partition(requested.partition)?.replicas;
-            // A request without replicas cancels the reassignment, which restores the original ones.
+            // A request without replicas cancels the reassignment, which restores the original
+            // ones.
             let original_replicas = topic
                 .reassignments
                 .get(&requested.partition)
@@ -207,7 +210,8 @@ impl ClusterOperation for Reassign {
         ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
 
-    /// Submits the reassignments to the controller in chunks. Returns a result for each partition, in order.
+    /// Submits the reassignments to the controller in chunks. Returns a result for each partition,
+    /// in order.
     async fn submit(
         self,
         admin: &Administration,
@@ -244,7 +248,8 @@ impl ClusterOperation for ElectLeaders {
         ChangePlan::new(subject, Vec::new())
     }
 
-    /// Elects the preferred replicas, or in an unclean election those with the longest logs. Returns a result for each partition.
+    /// Elects the preferred replicas, or in an unclean election those with the longest logs.
+    /// Returns a result for each partition.
     async fn submit(
         self,
         admin: &Administration,

@@ -11,7 +11,8 @@ use super::operation::{
 };
 
 impl Administration {
-    /// Authorizes, applies and audits administrative operations for `requester`, independently of each other. The results are in order.
+    /// Authorizes, applies and audits administrative operations for `requester`, independently of
+    /// each other. The results are in order.
     pub async fn execute<O: AdminOperation>(
         self: &Arc<Administration>,
         requester: Requester,
@@ -31,7 +32,9 @@ impl Administration {
         }
     }
 
-    /// Authorizes each operation, applies those that pass together, and writes each of these to the audit log. Dry runs and the operations of other nodes are not logged. Returns a result for each operation, in order.
+    /// Authorizes each operation, applies those that pass together, and writes each of these to the
+    /// audit log. Dry runs and the operations of other nodes are not logged. Returns a result for
+    /// each operation, in order.
     async fn authorize_and_apply<O: AdminOperation>(
         self: Arc<Administration>,
         requester: Requester,
@@ -77,7 +80,9 @@ impl Administration {
         results.collect()
     }
 
-    /// Checks that the requester may perform an operation, and charges the partitions that it creates or deletes to the requester's mutation quota. Returns the description of its changes for the audit log.
+    /// Checks that the requester may perform an operation, and charges the partitions that it
+    /// creates or deletes to the requester's mutation quota. Returns the description of its changes
+    /// for the audit log.
     fn authorize_and_charge<O: AdminOperation>(
         &self,
         requester: &Requester,

@@ -69,7 +69,8 @@ impl ChangePlan {
     }
 }
 
-/// Describes, for the audit log, that the value `name` changes from `old` to `new`. `None` means that it is not set.
+/// Describes, for the audit log, that the value `name` changes from `old` to `new`. `None` means
+/// that it is not set.
 pub(super) fn value_change<T: Display>(
     name: impl Display,
     old: Option<T>,

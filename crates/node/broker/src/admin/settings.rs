@@ -20,7 +20,8 @@ impl AdminOperation for AlterConfigRequest {
     type Output = ();
     type Error = AlterConfigError;
 
-    /// Changing settings needs `AlterConfigs` on their resource. Naming a dead-letter topic also needs `Write` on that topic.
+    /// Changing settings needs `AlterConfigs` on their resource. Naming a dead-letter topic also
+    /// needs `Write` on that topic.
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         // The broker would write to a dead-letter topic on the group's behalf.
         let dead_letter_settings = self
@@ -35,7 +36,8 @@ impl AdminOperation for AlterConfigRequest {
             .collect()
     }
 
-    /// Lists the old and the new value of each setting that the request changes, for the audit log. Secrets are hidden.
+    /// Lists the old and the new value of each setting that the request changes, for the audit log.
+    /// Secrets are hidden.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let scope = scope_of(&self.resource);
         let old_overrides = admin
@@ -73,7 +75,8 @@ impl AdminOperation for AlterConfigRequest {
                 edits.iter().map(describe_edit).collect()
             }
             RequestedChange::Replace(new_overrides) => {
-                // A replacement resets the overrides that it does not name, except those that a client cannot read and so cannot write back.
+                // A replacement resets the overrides that it does not name, except those that a
+                // client cannot read and so cannot write back.
                 let preserved_keys = keys_not_written_back(scope);
                 let replaced_keys = old_overrides
                     .keys()
@@ -108,7 +111,8 @@ impl AlterConfigRequest {
             _ => Resource::CLUSTER,
         }
     }
-    /// Each setting that the request sets to a value, with that value. Deletions and edits of lists are left out.
+    /// Each setting that the request sets to a value, with that value. Deletions and edits of lists
+    /// are left out.
     fn assigned_values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
         match &self.change {
             RequestedChange::Replace(overrides) => {
@@ -124,7 +128,9 @@ impl AlterConfigRequest {
     }
 }
 
-/// Describes the change of one setting for the audit log, without any value that may be a secret: that of a sensitive key, that of an unknown key, which may be a mistyped one, and a URL with credentials.
+/// Describes the change of one setting for the audit log, without any value that may be a secret:
+/// that of a sensitive key, that of an unknown key, which may be a mistyped one, and a URL with
+/// credentials.
 pub(super) fn redacted_setting_change(
     scope: Scope,
     key: &str,

@@ -28,7 +28,8 @@ impl AdminOperation for CreateTopic {
         vec![(Action::Create, Resource::topic(&self.name))]
     }
 
-    /// Describes the new topic for the audit log: its partition count, replication factor and settings. Its partitions count against the mutation quota, unless the topic exists already.
+    /// Describes the new topic for the audit log: its partition count, replication factor and
+    /// settings. Its partitions count against the mutation quota, unless the topic exists already.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         if admin.replicas.node.image().topic(&self.name).is_some() {
             return ChangePlan::new(Resource::topic(&self.name), Vec::new());
@@ -75,7 +76,8 @@ impl AdminOperation for GrowTopic {
         vec![(Action::Alter, Resource::topic(&self.name))]
     }
 
-    /// Describes the old and the new partition count for the audit log. Only added partitions of an existing topic count against the mutation quota.
+    /// Describes the old and the new partition count for the audit log. Only added partitions of an
+    /// existing topic count against the mutation quota.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let old_count = admin
             .replicas
@@ -108,7 +110,8 @@ impl AdminOperation for DeleteTopic {
         vec![(Action::Delete, Resource::topic(&self.name))]
     }
 
-    /// Describes for the audit log that the topic loses all its partitions, which count against the mutation quota.
+    /// Describes for the audit log that the topic loses all its partitions, which count against the
+    /// mutation quota.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         partition_count_plan(
@@ -132,7 +135,8 @@ impl AdminOperation for DeleteTopic {
     }
 }
 
-/// Describes that a topic's number of partitions changes, for the audit log and the mutation quota. `None` means that the topic does not exist.
+/// Describes that a topic's number of partitions changes, for the audit log and the mutation quota.
+/// `None` means that the topic does not exist.
 fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> ChangePlan {
     ChangePlan {
         subject: Resource::topic(topic).to_string(),
@@ -141,7 +145,8 @@ fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> 
     }
 }
 
-/// The requested number of partitions, or 0 if the controller will reject it, so that it costs no quota.
+/// The requested number of partitions, or 0 if the controller will reject it, so that it costs no
+/// quota.
 fn chargeable_partitions(requested: i32) -> usize {
     usize::try_from(requested)
         .ok()

@@ -22,7 +22,8 @@ impl Cluster {
         self.slowness_problem(&self.node.image(), self.node.id)
     }
 
-    /// Warnings about slowness that does not make this whole node count as slow: a slow network link to one other node, or a single disk read that hangs.
+    /// Warnings about slowness that does not make this whole node count as slow: a slow network
+    /// link to one other node, or a single disk read that hangs.
     pub(super) fn slow_link_and_read_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let limit = relaxed_limits(self.node.config().slow_nodes.limits).round_trip;
@@ -56,7 +57,8 @@ impl Cluster {
 
     /// The health problem of `node` if its disk, process or network is slower than the limits.
     ///
-    /// The controller demotes a slow node, which means that other nodes lead its partitions where they can. A node that has recovered but is still demoted gets a warning too.
+    /// The controller demotes a slow node, which means that other nodes lead its partitions where
+    /// they can. A node that has recovered but is still demoted gets a warning too.
     fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<HealthProblem> {
         let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
         let limits = self.node.config().slow_nodes.limits;
@@ -100,9 +102,11 @@ impl Cluster {
     }
 }
 
-/// Raises the latency limits above which a node gets a warning as slow, for a node that the controller has not judged slow.
+/// Raises the latency limits above which a node gets a warning as slow, for a node that the
+/// controller has not judged slow.
 ///
-/// This check does not compare the node with others, so a machine that is merely busy must stay below the limits. The limit for a hung disk (`stall`) stays.
+/// This check does not compare the node with others, so a machine that is merely busy must stay
+/// below the limits. The limit for a hung disk (`stall`) stays.
 fn relaxed_limits(limits: Latencies) -> Latencies {
     Latencies {
         stall: limits.stall,

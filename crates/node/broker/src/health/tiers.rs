@@ -6,7 +6,8 @@ use super::{HealthProblem, critical_problem, warning_problem};
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// The health problems of tiered storage that this node sees: a bucket that fails or is not configured, a clone of the cluster that uses the same bucket, and lost objects.
+    /// The health problems of tiered storage that this node sees: a bucket that fails or is not
+    /// configured, a clone of the cluster that uses the same bucket, and lost objects.
     pub(super) fn bucket_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let status = self.tiers.status();
@@ -48,7 +49,9 @@ impl Cluster {
         problems
     }
 
-    /// A warning about the followers that lack the cluster's bucket, and so hold back local retention. The leader has to report them, because a follower that has stopped reports nothing.
+    /// A warning about the followers that lack the cluster's bucket, and so hold back local
+    /// retention. The leader has to report them, because a follower that has stopped reports
+    /// nothing.
     fn follower_bucket_problem(&self) -> Option<HealthProblem> {
         let followers = self.replicas.followers_without_bucket();
         if followers.is_empty() {
@@ -86,7 +89,8 @@ impl Cluster {
         })
     }
 
-    /// A warning while the deletion of objects in tiered storage is paused, because a clone of the cluster may need them.
+    /// A warning while the deletion of objects in tiered storage is paused, because a clone of the
+    /// cluster may need them.
     pub(super) fn paused_deletions_problem(&self) -> Option<HealthProblem> {
         self.node.config().remote.is_delete_paused.then(|| HealthProblem {
             command: Some("walser cluster adopt".to_owned()),

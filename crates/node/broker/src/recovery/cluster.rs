@@ -1,7 +1,8 @@
-//! The plan for a cluster whose majority is gone for good: who has survived, and what each partition may lose.
+//! The plan for a cluster whose majority is gone for good: who has survived, and what each
+//! partition may lose.
 //!
-//! The survivors may still be starting, with their logs closed. So the plan rests on the metadata and on the saved high
-//! watermarks, which understate what they hold.
+//! The survivors may still be starting, with their logs closed. So the plan rests on the metadata
+//! and on the saved high watermarks, which understate what they hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ link::request!(ReadSavedWatermarks, "recovery.saved", Read, Background => Result
 struct PlanCluster;
 link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterRecoveryPlan, String>);
 
-/// Requests that the survivor with the newest metadata recovers the cluster, if exactly these nodes are left.
+/// Requests that the survivor with the newest metadata recovers the cluster, if exactly these nodes
+/// are left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct RecoverCluster(Vec<NodeId>);
 link::request!(RecoverCluster, "recovery.recover", Conditional, Background => Result<(), String>);
@@ -75,13 +77,15 @@ pub enum DataLossRisk {
     Nothing,
     /// Those that the others took after a survivor last heard that it was in sync.
     Latest,
-    /// Those that the survivors had not copied: they were behind, or their data directories are old.
+    /// Those that the survivors had not copied: they were behind, or their data directories are
+    /// old.
     Behind,
     /// All, because no survivor has a replica.
     Everything,
 }
 
-/// A survivor's saved high watermarks. `is_trusted` is false if its data directory is lost, old or a copy.
+/// A survivor's saved high watermarks. `is_trusted` is false if its data directory is lost, old or
+/// a copy.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SavedWatermarks {
     is_trusted: bool,
@@ -97,7 +101,8 @@ struct Survivor {
     offsets: BTreeMap<(TopicId, i32), i64>,
 }
 
-/// Plans and performs the recovery of a cluster that has lost its majority, on one node. Its metadata is open, but it may still be starting.
+/// Plans and performs the recovery of a cluster that has lost its majority, on one node. Its
+/// metadata is open, but it may still be starting.
 #[derive(Debug)]
 pub(crate) struct ClusterRecovery {
     pub(crate) env: Env,
@@ -108,7 +113,8 @@ pub(crate) struct ClusterRecovery {
 }
 
 impl ClusterRecovery {
-    /// Creates the part of `node` that can recover a cluster without a majority. It needs only the metadata, so it also works while the node starts.
+    /// Creates the part of `node` that can recover a cluster without a majority. It needs only the
+    /// metadata, so it also works while the node starts.
     pub(crate) fn new(
         env: &Env,
         node: NodeId,
@@ -126,9 +132,11 @@ impl ClusterRecovery {
         }
     }
 
-    /// Reads the high watermarks that this node has saved in its log directories, for the recovery of a cluster that has lost its majority.
+    /// Reads the high watermarks that this node has saved in its log directories, for the recovery
+    /// of a cluster that has lost its majority.
     ///
-    /// The result is marked as trusted only if the node's data directory has records, and is neither rolled back nor a copy.
+    /// The result is marked as trusted only if the node's data directory has records, and is
+    /// neither rolled back nor a copy.
     pub(crate) async fn read_saved_watermarks(&self) -> Result<SavedWatermarks, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
@@ -150,7 +158,8 @@ impl ClusterRecovery {
         env::blocking(read).await.map_err(|error| error.to_string())
     }
 
-    /// Registers the handlers for the requests of other nodes about a recovery. A node does so while it starts too, because a cluster without a majority has no running node.
+    /// Registers the handlers for the requests of other nodes about a recovery. A node does so
+    /// while it starts too, because a cluster without a majority has no running node.
     pub(crate) fn register_handlers(self: &Arc<Self>) {
         let link = self.quorum.link();
         link.serve(self, async |node: Arc<Self>, ReadSavedWatermarks, _| {
@@ -167,7 +176,8 @@ impl ClusterRecovery {
         );
     }
 
-    /// Sends a request about the recovery to `node`. A failure to reach it becomes an error text that names it.
+    /// Sends a request about the recovery to `node`. A failure to reach it becomes an error text
+    /// that names it.
     async fn call<T, R: link::Request<Response = Result<T, String>>>(
         &self,
         node: NodeId,
@@ -181,7 +191,8 @@ impl ClusterRecovery {
         response.map_err(|error| format!("node {node}: {error}"))?
     }
 
-    /// Has the surviving node with the newest metadata plan a recovery of a cluster that has lost its majority.
+    /// Has the surviving node with the newest metadata plan a recovery of a cluster that has lost
+    /// its majority.
     pub(crate) async fn plan(&self) -> Result<ClusterRecoveryPlan, String> {
         let survivors = self
             .quorum
@@ -191,7 +202,9 @@ impl ClusterRecovery {
         self.call(survivors.newest, &PlanCluster).await
     }
 
-    /// Plans the recovery of a cluster that has lost its majority, on the surviving node with the newest metadata. Collects the saved high watermarks of all survivors, and lists what each partition may lose, internal topics last. Changes nothing.
+    /// Plans the recovery of a cluster that has lost its majority, on the surviving node with the
+    /// newest metadata. Collects the saved high watermarks of all survivors, and lists what each
+    /// partition may lose, internal topics last. Changes nothing.
     async fn handle_plan(&self) -> Result<ClusterRecoveryPlan, String> {
         let reachable = self
             .quorum
@@ -235,7 +248,8 @@ impl ClusterRecovery {
         })
     }
 
-    /// Estimates which acknowledged records each partition of `topic` may lose if only the nodes `survivors` remain.
+    /// Estimates which acknowledged records each partition of `topic` may lose if only the nodes
+    /// `survivors` remain.
     fn partition_risks(
         &self,
         image: &Image,
@@ -272,7 +286,8 @@ impl ClusterRecovery {
                     .iter()
                     .filter(|node| !is_trusted_survivor(node))
                     .count();
-                // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records.
+                // The replicas in the ISR and the ELR (eligible leader replicas) have all committed
+                // records.
                 let has_complete_survivor = partition
                     .isr_and_elr()
                     .any(|node| is_trusted_survivor(&node));
@@ -282,13 +297,15 @@ impl ClusterRecovery {
                 } else if !has_complete_survivor {
                     DataLossRisk::Behind
                 } else if missing_count < min_in_sync.min(partition.replicas.len()) {
-                    // Each acknowledged record is on at least `min_in_sync` replicas, so one of them has survived.
+                    // Each acknowledged record is on at least `min_in_sync` replicas, so one of
+                    // them has survived.
                     DataLossRisk::Nothing
                 } else {
                     DataLossRisk::Latest
                 };
 
-                // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
+                // A topic without a fixed number of replicas drops those of the lost nodes, and its
+                // default follows.
                 let replication_factor = if topic.has_fixed_replication_factor {
                     topic.replication_factor(partition_index)
                 } else {
@@ -310,7 +327,8 @@ impl ClusterRecovery {
         risks.collect()
     }
 
-    /// Has `newest`, the surviving node with the newest metadata, recover the cluster with `survivors` as its only nodes.
+    /// Has `newest`, the surviving node with the newest metadata, recover the cluster with
+    /// `survivors` as its only nodes.
     pub(crate) async fn recover(
         &self,
         survivors: Vec<NodeId>,
@@ -320,7 +338,8 @@ impl ClusterRecovery {
     }
 
     async fn handle_recover(&self, survivors: Vec<NodeId>) -> Result<(), String> {
-        // In a task of its own, because the node's start continues at once and closes the connection that waits for this.
+        // In a task of its own, because the node's start continues at once and closes the
+        // connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });
         recovery

@@ -1,9 +1,10 @@
-//! Runs the elections that compare logs: requests the state of the live replicas of a partition without a leader, and submits the one
-//! that [`super::leader_choice`] picks.
+//! Runs the elections that compare logs: requests the state of the live replicas of a partition
+//! without a leader, and submits the one that [`super::leader_choice`] picks.
 //!
-//! Such an election is automatic after a crash of all complete replicas, where it loses nothing if two are back. It is also automatic
-//! for topics with `unclean.leader.election.enable` and after a recovery of the cluster. Otherwise an operator has to request it. No
-//! replica is elected while a live one has not responded.
+//! Such an election is automatic after a crash of all complete replicas, where it loses nothing if
+//! two are back. It is also automatic for topics with `unclean.leader.election.enable` and after a
+//! recovery of the cluster. Otherwise an operator has to request it. No replica is elected while a
+//! live one has not responded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +46,9 @@ const NODE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const NODE_START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// Registers the handlers for what a controller requests from each node before it elects a leader by comparing logs: the node's view of the metadata at its start, and the state of its logs.
+    /// Registers the handlers for what a controller requests from each node before it elects a
+    /// leader by comparing logs: the node's view of the metadata at its start, and the state of its
+    /// logs.
     pub(crate) fn register_handlers(self: &Arc<Cluster>) {
         let link = self.node.link();
         link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| {
@@ -56,7 +59,9 @@ impl Cluster {
         });
     }
 
-    /// Describes this node's logs of `partitions` for an election, in the same order: their leader epochs, end offsets and committed offsets. A log that cannot be opened is reported as offline.
+    /// Describes this node's logs of `partitions` for an election, in the same order: their leader
+    /// epochs, end offsets and committed offsets. A log that cannot be opened is reported as
+    /// offline.
     pub(crate) async fn handle_describe_logs(
         self: Arc<Cluster>,
         partitions: Vec<PartitionKey>,
@@ -86,7 +91,9 @@ impl Cluster {
         read_task.await.map_err(|error| error.to_string())
     }
 
-    /// Collects the state of the logs of each leaderless partition that `is_selected` picks, by a request to each live node with a replica. A replica stays `Silent` if its node does not respond, or has restarted meanwhile.
+    /// Collects the state of the logs of each leaderless partition that `is_selected` picks, by a
+    /// request to each live node with a replica. A replica stays `Silent` if its node does not
+    /// respond, or has restarted meanwhile.
     async fn collect_replica_states(
         self: &Arc<Cluster>,
         is_selected: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
@@ -150,7 +157,8 @@ let states = tokio::select! {
 
         let mut responses: BTreeMap<(NodeId, PartitionKey), ReplicaState> =
             calls.join_all().await.into_iter().flatten().collect();
-        // Drop the responses of nodes that have restarted since, because they may have lost the records that they reported.
+        // Drop the responses of nodes that have restarted since, because they may have lost the
+        // records that they reported.
         let current_image = self.node.image();
         let broker_epoch = |image: &Image, node| image.broker(node).map(|broker| broker.epoch);
         responses.retain(|(node, _), _| {
@@ -183,7 +191,8 @@ let states = tokio::select! {
             .await;
     }
 
-    /// Submits elections of chosen replicas to the controller, and logs a warning for each unclean one. The results are in the order of `elections`.
+    /// Submits elections of chosen replicas to the controller, and logs a warning for each unclean
+    /// one. The results are in the order of `elections`.
     async fn force_leaders(
         &self,
         elections: &[(&PartitionRecoveryPlan, ForcedLeader)],
@@ -202,7 +211,8 @@ let states = tokio::select! {
             .iter()
             .zip(&results)
             .filter(|(_, (_, _, result))| result.is_ok());
-        // An election is unclean if the leader's log does not extend that of a replica with all committed records.
+        // An election is unclean if the leader's log does not extend that of a replica with all
+        // committed records.
         for ((plan, election), _) in
             succeeded.filter(|((_, election), _)| election.contains_log_of.is_none())
         {
@@ -215,13 +225,16 @@ let states = tokio::select! {
         Ok(results)
     }
 
-    /// Performs an unclean election, as `ElectLeaders` requests it: gives each of `partitions` that has no eligible leader the live replica with the longest log. `None` stands for all partitions without a leader. Returns a result for each partition.
+    /// Performs an unclean election, as `ElectLeaders` requests it: gives each of `partitions` that
+    /// has no eligible leader the live replica with the longest log. `None` stands for all
+    /// partitions without a leader. Returns a result for each partition.
     pub(crate) async fn elect_unclean(
         self: &Arc<Cluster>,
         partitions: Option<Vec<PartitionKey>>,
         mode: &SubmitMode,
     ) -> Result<ElectionResults, QuorumUnavailable> {
-        // The controller says which of them need an election, and this node has its metadata afterwards.
+        // The controller says which of them need an election, and this node has its metadata
+        // afterwards.
         let election = Operation::ElectLeaders {
             partitions,
             unclean: true,
@@ -259,7 +272,8 @@ let states = tokio::select! {
         Ok(results)
     }
 
-    /// Collects the state of the replicas of each leaderless partition of `topic`, or of all topics, so that an operator can choose a leader. Changes nothing.
+    /// Collects the state of the replicas of each leaderless partition of `topic`, or of all
+    /// topics, so that an operator can choose a leader. Changes nothing.
     pub(crate) async fn plan_partition_recovery(
         self: &Arc<Cluster>,
         topic: Option<&str>,
@@ -274,9 +288,11 @@ let states = tokio::select! {
             .await)
     }
 
-    /// Elects the replicas that an operator has chosen for partitions without a leader. Returns for each choice why it failed, or `None` if it succeeded.
+    /// Elects the replicas that an operator has chosen for partitions without a leader. Returns for
+    /// each choice why it failed, or `None` if it succeeded.
     ///
-    /// The logs are compared again first. A choice fails if the partition's leader epoch, which is part of `choice.of`, has changed since the operator saw it.
+    /// The logs are compared again first. A choice fails if the partition's leader epoch, which is
+    /// part of `choice.of`, has changed since the operator saw it.
     pub(crate) async fn recover_partitions(
         self: &Arc<Cluster>,
         choices: &[LeaderChoice],
@@ -317,7 +333,9 @@ let states = tokio::select! {
         Ok(choices.iter().map(failure_reason).collect())
     }
 
-    /// Waits a limited time for the nodes that are reachable but still fenced, so that an election can include their replicas. Nodes often start together. A node with a hung disk is not awaited.
+    /// Waits a limited time for the nodes that are reachable but still fenced, so that an election
+    /// can include their replicas. Nodes often start together. A node with a hung disk is not
+    /// awaited.
     async fn wait_for_starting_nodes(&self) {
         let deadline = env::clock::Deadline::after(NODE_START_TIMEOUT);
         while !deadline.has_passed() {
@@ -340,15 +358,18 @@ let states = tokio::select! {
         }
     }
 
-    /// While this node leads the quorum, elects leaders for partitions that have none, by comparing the logs of their replicas.
+    /// While this node leads the quorum, elects leaders for partitions that have none, by comparing
+    /// the logs of their replicas.
     ///
     /// A partition gets such an election in these cases:
-    /// - A replica that had all committed records is alive. If it is the only one back after a crash, it first waits for a second.
+    /// - A replica that had all committed records is alive. If it is the only one back after a
+    ///   crash, it first waits for a second.
     /// - No such replica is left after a recovery, and all others are alive.
     /// - Its topic allows unclean elections, and any replica is alive.
     pub(crate) async fn run_election_loop(self: Arc<Cluster>) {
         let controller_defaults = to_controller_defaults(&self.node.config_at_start, self.node.id);
-        // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records. `needs_log_comparison` is set after a crash or a recovery of the cluster.
+        // The replicas in the ISR and the ELR (eligible leader replicas) have all committed
+        // records. `needs_log_comparison` is set after a crash or a recovery of the cluster.
         let has_candidates = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();

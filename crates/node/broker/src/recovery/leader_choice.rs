@@ -1,7 +1,8 @@
-//! Chooses the leader of a partition that has none, by comparing the logs that its replicas have reported.
+//! Chooses the leader of a partition that has none, by comparing the logs that its replicas have
+//! reported.
 //!
-//! A replica is *complete* if the metadata knows that it has all committed records. Nothing here sends a request:
-//! [`super::elections`] collects the logs, and submits the choice.
+//! A replica is *complete* if the metadata knows that it has all committed records. Nothing here
+//! sends a request: [`super::elections`] collects the logs, and submits the choice.
 
 use std::ops::Range;
 
@@ -62,7 +63,8 @@ pub enum ReplicaState {
 }
 
 impl PartitionRecoveryPlan {
-    /// For each replica that has responded: its node, the epoch of its last record, its log end offset, and the offset below which it knows the records to be committed.
+    /// For each replica that has responded: its node, the epoch of its last record, its log end
+    /// offset, and the offset below which it knows the records to be committed.
     pub fn replica_offsets(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
         self.logs()
             .map(|log| (log.node, log.last_epoch, log.log_end, log.committed))
@@ -88,9 +90,13 @@ impl PartitionRecoveryPlan {
             })
     }
 
-    /// Chooses the replica to elect for a partition without a leader. `None` if no replica qualifies.
+    /// Chooses the replica to elect for a partition without a leader. `None` if no replica
+    /// qualifies.
     ///
-    /// `self.complete` lists the live replicas that the metadata knows to have all committed records. If one of them has responded, a candidate must contain the whole log of such a replica. Otherwise a candidate must reach the highest committed offset that any replica reports.
+    /// `self.complete` lists the live replicas that the metadata knows to have all committed
+    /// records. If one of them has responded, a candidate must contain the whole log of such a
+    /// replica. Otherwise a candidate must reach the highest committed offset that any replica
+    /// reports.
     ///
     /// The newest leader epoch alone does not decide, because it may be that of a deposed leader.
     #[must_use]
@@ -104,7 +110,8 @@ impl PartitionRecoveryPlan {
                 log.log_end >= highest_committed
             }
         };
-        // A log that loses no committed record comes first, and then the one with the newest records.
+        // A log that loses no committed record comes first, and then the one with the newest
+        // records.
         let rank = |log: &ReplicaLog| {
             let loses_committed = self.records_lost_if_elected(log.node).next().is_some();
             (
@@ -118,7 +125,8 @@ impl PartitionRecoveryPlan {
             .map(|log| log.node)
     }
 
-    /// The committed records that electing `leader` would lose: for each other replica that has some which `leader` lacks, its node and their offsets.
+    /// The committed records that electing `leader` would lose: for each other replica that has
+    /// some which `leader` lacks, its node and their offsets.
     pub fn records_lost_if_elected(
         &self,
         leader: NodeId,
@@ -129,16 +137,21 @@ impl PartitionRecoveryPlan {
         })
     }
 
-    /// The offset at which the log of `leader` diverges from that of `other`, whose last record has `last_epoch`.
+    /// The offset at which the log of `leader` diverges from that of `other`, whose last record has
+    /// `last_epoch`.
     fn divergence_offset(&self, leader: NodeId, other: NodeId, last_epoch: i32) -> Option<i64> {
         let (epoch, end) = self.end_offset_for_epoch(leader, last_epoch)?;
         Some(end.min(self.end_offset_for_epoch(other, epoch)?.1))
     }
 
-    /// Finds a replica whose whole log is also in the log of `leader`, among those that the metadata knows to have all committed records (`self.complete`). If there is one, electing `leader` loses nothing.
+    /// Finds a replica whose whole log is also in the log of `leader`, among those that the
+    /// metadata knows to have all committed records (`self.complete`). If there is one, electing
+    /// `leader` loses nothing.
     fn complete_replica_contained_in(&self, leader: NodeId) -> Option<NodeId> {
         let mut complete_logs = self.logs().filter(|log| self.complete.contains(&log.node));
-        // An empty log has the epoch -1, so only offsets can be compared with it. Below its end offset, a deposed leader may have records that were never committed. So `leader` must be known to have committed records up to there.
+        // An empty log has the epoch -1, so only offsets can be compared with it. Below its end
+        // offset, a deposed leader may have records that were never committed. So `leader` must be
+        // known to have committed records up to there.
         let leader_has_committed = |end: i64| {
             self.complete.contains(&leader)
                 || self
@@ -152,7 +165,8 @@ impl PartitionRecoveryPlan {
         complete_logs.find(is_contained).map(|log| log.node)
     }
 
-    /// The newest leader epoch in the log of `node` that is not above `epoch`, with its end offset. Without one, that is `epoch` with the log end. `None` if the node has not responded.
+    /// The newest leader epoch in the log of `node` that is not above `epoch`, with its end offset.
+    /// Without one, that is `epoch` with the log end. `None` if the node has not responded.
     fn end_offset_for_epoch(&self, node: NodeId, epoch: i32) -> Option<(i32, i64)> {
         let (_, state) = self
             .replicas
@@ -168,7 +182,8 @@ impl PartitionRecoveryPlan {
         Some(epoch_end.copied().unwrap_or((epoch, *log_end)))
     }
 
-    /// Whether all replicas are on nodes that were removed, so that the partition can only begin again.
+    /// Whether all replicas are on nodes that were removed, so that the partition can only begin
+    /// again.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.replicas
@@ -176,9 +191,11 @@ impl PartitionRecoveryPlan {
             .all(|(_, state)| *state == ReplicaState::Removed)
     }
 
-    /// Builds the request that makes the controller elect `leader` for this partition. The election is clean if the leader's log contains that of a replica with all committed records.
+    /// Builds the request that makes the controller elect `leader` for this partition. The election
+    /// is clean if the leader's log contains that of a replica with all committed records.
     ///
-    /// Without a `leader`, the partition restarts as empty at offset 0. That is allowed only if all its nodes were removed.
+    /// Without a `leader`, the partition restarts as empty at offset 0. That is allowed only if all
+    /// its nodes were removed.
     ///
     /// `None` if `leader` or any other live replica has not reported its log.
     fn build_election(&self, leader: Option<NodeId>) -> Option<ForcedLeader> {
@@ -215,7 +232,9 @@ impl PartitionRecoveryPlan {
         unreported.map(|(node, _)| *node).collect()
     }
 
-    /// Builds the election of `leader` that an operator has requested. `None` if a live replica has not reported its log. After a crash, the election counts as unclean if there is no second replica to compare with.
+    /// Builds the election of `leader` that an operator has requested. `None` if a live replica has
+    /// not reported its log. After a crash, the election counts as unclean if there is no second
+    /// replica to compare with.
     pub(super) fn build_requested_election(
         &self,
         image: &Image,
@@ -234,16 +253,21 @@ impl PartitionRecoveryPlan {
             return None;
         }
 
-        // Only a second replica could show that the leader's disk was not rolled back. Without one, mark the election as unclean, so that transactions which it may have truncated are aborted.
+        // Only a second replica could show that the leader's disk was not rolled back. Without one,
+        // mark the election as unclean, so that transactions which it may have truncated are
+        // aborted.
         if image.lacks_second_replica_without(partition, &self.unreported_replicas()) {
             election.contains_log_of = None;
         }
         Some(election)
     }
 
-    /// Builds the automatic election of the replica with the longest log. `None` if no election is possible yet.
+    /// Builds the automatic election of the replica with the longest log. `None` if no election is
+    /// possible yet.
     ///
-    /// After a crash, a single replica with all committed records is not trusted, because its disk may have been rolled back. The election waits for a second one to compare with. Once that wait has timed out, it goes ahead as an unclean election.
+    /// After a crash, a single replica with all committed records is not trusted, because its disk
+    /// may have been rolled back. The election waits for a second one to compare with. Once that
+    /// wait has timed out, it goes ahead as an unclean election.
     pub(super) fn build_automatic_election(
         &self,
         image: &Image,
@@ -254,7 +278,8 @@ impl PartitionRecoveryPlan {
             .topic_by_id(self.of.topic)?
             .partition(self.of.partition)?;
         let election = self.build_election(self.choose_leader())?;
-        // If a replica with all committed records is alive but cannot open its log, an operator has to decide.
+        // If a replica with all committed records is alive but cannot open its log, an operator has
+        // to decide.
         if !self.complete.is_empty() && election.contains_log_of.is_none() {
             return None;
         }
@@ -278,7 +303,8 @@ mod tests {
 
     use super::*;
 
-    /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be committed.
+    /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be
+    /// committed.
     fn plan(replicas: &[(&[(i32, i64)], i64)]) -> PartitionRecoveryPlan {
         let holds = |&(epochs, committed): &(&[(i32, i64)], i64)| ReplicaState::Holds {
             last_epoch: epochs[0].0,

@@ -1,4 +1,5 @@
-//! How long each partition has waited for a second complete replica after a crash. A new controller begins at zero.
+//! How long each partition has waited for a second complete replica after a crash. A new controller
+//! begins at zero.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,8 @@ pub(super) enum WaitStatus {
     TimedOut,
 }
 
-/// The partitions that wait for a second replica after a crash. Only a comparison with it can show that the disk of the first was not rolled back.
+/// The partitions that wait for a second replica after a crash. Only a comparison with it can show
+/// that the disk of the first was not rolled back.
 #[derive(Default)]
 pub(super) struct SecondReplicaWaits {
     by_partition: BTreeMap<PartitionKey, PartitionWait>,
@@ -37,9 +39,14 @@ struct PartitionWait {
 }
 
 impl SecondReplicaWaits {
-    /// Whether a partition's election has to wait after a crash, because only one replica with all committed records is back. A second one is needed to show that the disk of the first was not rolled back.
+    /// Whether a partition's election has to wait after a crash, because only one replica with all
+    /// committed records is back. A second one is needed to show that the disk of the first was not
+    /// rolled back.
     ///
-    /// Normally both must be in the ISR or the ELR (eligible leader replicas). But the second may have dropped out only by reporting its crash earlier. So it also counts if a start report, which is a node's view of the metadata at its start, shows that it had all committed records.
+    /// Normally both must be in the ISR or the ELR (eligible leader replicas). But the second may
+    /// have dropped out only by reporting its crash earlier. So it also counts if a start report,
+    /// which is a node's view of the metadata at its start, shows that it had all committed
+    /// records.
     ///
     /// Replicas on `absent` nodes do not count as back.
     pub(super) fn lacks_second_replica(
@@ -82,9 +89,12 @@ impl SecondReplicaWaits {
         })
     }
 
-    /// Tracks since when each partition has waited after a crash for a second replica with all committed records, whose log can confirm that of the first.
+    /// Tracks since when each partition has waited after a crash for a second replica with all
+    /// committed records, whose log can confirm that of the first.
     ///
-    /// A leaderless partition waits once one such replica is alive, which is one in the ISR or the ELR (eligible leader replicas). All other waits end. Only topics for which `may_wait` returns true are considered.
+    /// A leaderless partition waits once one such replica is alive, which is one in the ISR or the
+    /// ELR (eligible leader replicas). All other waits end. Only topics for which `may_wait`
+    /// returns true are considered.
     pub(super) fn update(
         &mut self,
         image: &Image,
@@ -95,12 +105,14 @@ impl SecondReplicaWaits {
         for topic in image.topics().filter(|topic| may_wait(topic)) {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 let key = (topic.id, partition_index);
-                // The time also runs while a second node is alive, because that node may fail to open its log.
+                // The time also runs while a second node is alive, because that node may fail to
+                // open its log.
                 if partition.leader.is_none()
                     && partition.election_state.needs_log_comparison
                     && partition.isr_and_elr().any(|node| image.is_alive(node))
                 {
-                    // The wait restarts when a second node dies, because that node may only have been slow to respond.
+                    // The wait restarts when a second node dies, because that node may only have
+                    // been slow to respond.
                     let alive_count = partition
                         .isr_and_elr()
                         .filter(|node| image.is_alive(*node))
@@ -120,9 +132,12 @@ impl SecondReplicaWaits {
         }
     }
 
-    /// Fetches each live node's start report, which says which replicas had all committed records when that node started. An election after a crash needs the reports to find a second trustworthy replica.
+    /// Fetches each live node's start report, which says which replicas had all committed records
+    /// when that node started. An election after a crash needs the reports to find a second
+    /// trustworthy replica.
     ///
-    /// While no partition waits for such a replica, the reports are cleared. They are fetched again when a broker epoch changes or a report is missing.
+    /// While no partition waits for such a replica, the reports are cleared. They are fetched again
+    /// when a broker epoch changes or a report is missing.
     pub(super) async fn refresh_start_reports(&mut self, cluster: &Cluster, image: &Image) {
         let live_brokers = image
             .brokers()

@@ -1,5 +1,5 @@
-//! A node with a damaged partition finds the damage, does not serve damaged records, and keeps serving
-//! all others.
+//! A node with a damaged partition finds the damage, does not serve damaged records, and keeps
+//! serving all others.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ async fn start(sim: &Sim) -> Arc<Broker> {
         .expect("the node starts")
 }
 
-/// Starts a node with a topic of four records, each in a batch of its own. Also returns the position
-/// of the third batch in the segment.
+/// Starts a node with a topic of four records, each in a batch of its own. Also returns the
+/// position of the third batch in the segment.
 async fn filled(sim: &Sim) -> (Arc<Broker>, Arc<Partition>, u64) {
     let broker = start(sim).await;
     create(&broker, "t", 1, &[]).await;

@@ -198,7 +198,8 @@ async fn after_a_failed_write_or_sync_only_reads_work_until_a_restart() {
     }
 }
 
-/// Without the proof, damage to the last journal entry would look like a write torn by a power loss.
+/// Without the proof, damage to the last journal entry would look like a write torn by a power
+/// loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_journal_entry_is_proven_when_writes_stop() {
     let sim = Sim::new(34);

@@ -370,8 +370,8 @@ async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
     broker.stop().await;
 }
 
-/// The log of an unused partition is closed. Waiting for new records does not open it, writing does.
-/// The write also wakes those who wait.
+/// The log of an unused partition is closed. Waiting for new records does not open it, writing
+/// does. The write also wakes those who wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_closed_log_is_opened_by_the_next_write() {
     let sim = Sim::new(8);
@@ -508,7 +508,8 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
             .log_start()
     };
 
-    // Rounds run one after the other. When the third has deleted something, the first two are complete.
+    // Rounds run one after the other. When the third has deleted something, the first two are
+    // complete.
     for name in ["first", "second", "third"] {
         set(&broker, name, "retention.ms", "50000").await;
         while log_start(name) == Offset(0) {

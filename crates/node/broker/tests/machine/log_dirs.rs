@@ -1,5 +1,5 @@
-//! A node with several log directories: where partitions are placed, and what happens when a directory
-//! fails, is missing, or is the wrong one.
+//! A node with several log directories: where partitions are placed, and what happens when a
+//! directory fails, is missing, or is the wrong one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -202,7 +202,8 @@ async fn a_closed_log_can_be_read_after_its_directory_failed() {
     broker.stop().await;
 }
 
-/// Partitions of a missing directory are never created again elsewhere, even if they had no records.
+/// Partitions of a missing directory are never created again elsewhere, even if they had no
+/// records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_directory_is_offline_until_it_returns() {
     let sim = Sim::new(53);
@@ -276,7 +277,8 @@ async fn a_missing_directory_is_offline_until_it_returns() {
         );
     }
 
-    // Mounted at another path, the directory is found by its id. The one added meanwhile still works.
+    // Mounted at another path, the directory is found by its id. The one added meanwhile still
+    // works.
     sim.env()
         .disk
         .rename(away, Path::new("/elsewhere"))

@@ -1,4 +1,5 @@
-//! Moves of a partition between log directories: under load, cancelled, and with a fault at every step.
+//! Moves of a partition between log directories: under load, cancelled, and with a fault at every
+//! step.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ fn copies(sim: &Sim, dir: &str) -> usize {
         .count()
 }
 
-/// A node whose partition has moved from A to B, with one record from each. A's journal still knows it.
+/// A node whose partition has moved from A to B, with one record from each. A's journal still knows
+/// it.
 async fn moved_once(sim: &Sim) -> Arc<Broker> {
     let broker = start(sim, &[A, B]).await;
     create(&broker, "t", 1, &[("segment.bytes", "1048576")]).await;

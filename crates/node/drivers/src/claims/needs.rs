@@ -15,7 +15,8 @@ pub(crate) type Claims = BTreeMap<Claimant, OffsetSet>;
 /// How far back the claims of each kind of reader hold in one partition.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimBounds {
-    /// The names under which the partition's AMQP queue stores its progress, one for each priority level. Empty if it has no queue, or if an operator has set a retention.
+    /// The names under which the partition's AMQP queue stores its progress, one for each priority
+    /// level. Empty if it has no queue, or if an operator has set a retention.
     pub amqp_queue_names: Vec<Arc<str>>,
     /// Groups lose the records below this offset.
     pub groups_from: Offset,
@@ -25,9 +26,12 @@ pub(crate) struct ClaimBounds {
     pub retained_scan_from: Offset,
 }
 
-/// Computes the offsets of a partition that must be retained: the union of its readers' claims. A claim is the set of offsets that one reader has not finished. `bounds` says how far back the claims of each kind of reader count.
+/// Computes the offsets of a partition that must be retained: the union of its readers' claims. A
+/// claim is the set of offsets that one reader has not finished. `bounds` says how far back the
+/// claims of each kind of reader count.
 ///
-/// The readers are AMQP queues (one for each priority level), consumer and share groups, MQTT sessions and shared subscriptions, and MQTT's search for retained messages.
+/// The readers are AMQP queues (one for each priority level), consumer and share groups, MQTT
+/// sessions and shared subscriptions, and MQTT's search for retained messages.
 pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet {
     let mut needed = OffsetSet::new();
     let mut add_from = |offsets: &OffsetSet, from: Offset| {
@@ -48,10 +52,12 @@ pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet
             Claimant::RetainedScan => add_from(offsets, bounds.retained_scan_from),
             Claimant::Sessions => add_from(offsets, bounds.sessions_from),
             Claimant::SharedSubscription(name) => {
-                // An MQTT shared subscription claims everything from its start, until its queue has stored progress.
+                // An MQTT shared subscription claims everything from its start, until its queue has
+                // stored progress.
                 add_from(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
             }
-            // A name with a start offset is that of an AMQP queue or a shared subscription. Its progress was counted above, unless its owner is deleted.
+            // A name with a start offset is that of an AMQP queue or a shared subscription. Its
+            // progress was counted above, unless its owner is deleted.
             Claimant::Queue(name) if anchored::start_offset_of(name).is_some() => {}
             Claimant::Queue(_) | Claimant::Groups => add_from(offsets, bounds.groups_from),
         }

@@ -36,9 +36,11 @@ pub enum Claimant {
     Sessions,
     /// MQTT's search for retained messages.
     RetainedScan,
-    /// The stored progress of the queue with this name. It belongs to an AMQP queue, a shared subscription or a group.
+    /// The stored progress of the queue with this name. It belongs to an AMQP queue, a shared
+    /// subscription or a group.
     Queue(Arc<str>),
-    /// A shared subscription of MQTT, from its start on. Its queue has this name, and knows more once it has stored progress.
+    /// A shared subscription of MQTT, from its start on. Its queue has this name, and knows more
+    /// once it has stored progress.
     SharedSubscription(Arc<str>),
 }
 
@@ -58,7 +60,8 @@ pub(crate) struct NodeClaims {
 struct ReportedShard {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
-    /// The claims count once the shard's log is acknowledged up to here, because its next leader may need more before that.
+    /// The claims count once the shard's log is acknowledged up to here, because its next leader
+    /// may need more before that.
     required_end: Option<Offset>,
 }
 
@@ -89,7 +92,8 @@ impl ClaimsReport {
         }
     }
 
-    /// The partitions whose claims a leader has requested, each as its topic and partition index. Leaves out topics that this node does not know.
+    /// The partitions whose claims a leader has requested, each as its topic and partition index.
+    /// Leaves out topics that this node does not know.
     #[must_use]
     pub fn requested_partitions(&self) -> Vec<(Arc<TopicImage>, i32)> {
         let resolve =
@@ -112,9 +116,12 @@ impl ClaimsReport {
         self.requested.contains(&partition)
     }
 
-    /// Adds the offsets of a partition that a reader has not finished (its claim), if the leader has requested that partition.
+    /// Adds the offsets of a partition that a reader has not finished (its claim), if the leader
+    /// has requested that partition.
     ///
-    /// `epoch` is the leader epoch in which the reader has stored its progress. If the log may have been truncated since, other records can be at the offsets that it has finished, so it claims the whole log.
+    /// `epoch` is the leader epoch in which the reader has stored its progress. If the log may have
+    /// been truncated since, other records can be at the offsets that it has finished, so it claims
+    /// the whole log.
     pub fn add(
         &mut self,
         partition: PartitionKey,
@@ -139,7 +146,9 @@ impl ClaimsReport {
         claimed.extend(may_be_truncated.then_some(Offset::ZERO..Offset::MAX));
     }
 
-    /// Records that the report has all claims of a coordinator shard, which is `partition` of an internal topic. With `required_end`, they count only once its log is acknowledged up to there.
+    /// Records that the report has all claims of a coordinator shard, which is `partition` of an
+    /// internal topic. With `required_end`, they count only once its log is acknowledged up to
+    /// there.
     pub(crate) fn mark_shard_reported(
         &mut self,
         partition: Arc<Partition>,
@@ -153,9 +162,12 @@ impl ClaimsReport {
         });
     }
 
-    /// Builds the response to the leader that has requested the claims (the offsets that readers have not finished).
+    /// Builds the response to the leader that has requested the claims (the offsets that readers
+    /// have not finished).
     ///
-    /// It also lists the coordinator shards (partitions of internal topics) that it covers, because the leader deletes nothing while one is missing. MQTT's shards copy records into their own log. Such a shard is listed only if its replicas acknowledge the copies in time.
+    /// It also lists the coordinator shards (partitions of internal topics) that it covers, because
+    /// the leader deletes nothing while one is missing. MQTT's shards copy records into their own
+    /// log. Such a shard is listed only if its replicas acknowledge the copies in time.
     pub(crate) async fn into_response(self) -> NodeClaims {
         let deadline = Deadline::after(ACKNOWLEDGEMENT_TIMEOUT);
         let has_mqtt = !self.requested_mqtt_partitions().is_empty();

@@ -2,8 +2,8 @@
 
 use coordinators::CoordinatorRecord;
 
-/// The size at which a batch of records is closed: far below what a topic allows, and large enough for
-/// almost every change.
+/// The size at which a batch of records is closed: far below what a topic allows, and large enough
+/// for almost every change.
 const BATCH_BYTES: usize = 256 * 1024;
 /// About what the log adds to a key and a value.
 const RECORD_OVERHEAD: usize = 12;
@@ -16,9 +16,11 @@ pub(super) enum LargeRecord {
     JoinsBatch,
 }
 
-/// Splits a coordinator's `records` into batches of about `BATCH_BYTES`. `large_record` says whether the record that fills a batch still joins it, or begins the next one.
+/// Splits a coordinator's `records` into batches of about `BATCH_BYTES`. `large_record` says
+/// whether the record that fills a batch still joins it, or begins the next one.
 ///
-/// Two neighbours stay in one batch if `belong_together` returns true for their keys. A crash could keep one batch and lose the next.
+/// Two neighbours stay in one batch if `belong_together` returns true for their keys. A crash could
+/// keep one batch and lose the next.
 pub(super) fn split_into_batches(
     records: &[CoordinatorRecord],
     large_record: LargeRecord,

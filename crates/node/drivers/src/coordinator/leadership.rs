@@ -1,6 +1,8 @@
-//! Loads a shard when this broker begins to lead its partition, and drops it when the leadership ends.
+//! Loads a shard when this broker begins to lead its partition, and drops it when the leadership
+//! ends.
 //!
-//! A new leader first makes sure that the old coordinator no longer responds, and then replays the shard. Meanwhile requests are rejected with [`ShardError::Loading`].
+//! A new leader first makes sure that the old coordinator no longer responds, and then replays the
+//! shard. Meanwhile requests are rejected with [`ShardError::Loading`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +25,11 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Follows a change of leadership in the internal topic. Loads a shard (a state machine) for each of `partitions` that this broker now leads, and drops the shards of the others.
+    /// Follows a change of leadership in the internal topic. Loads a shard (a state machine) for
+    /// each of `partitions` that this broker now leads, and drops the shards of the others.
     ///
-    /// A partition that it leads in a new epoch is loaded again, because another broker may have written to it.
+    /// A partition that it leads in a new epoch is loaded again, because another broker may have
+    /// written to it.
     pub(crate) fn follow_leadership(
         self: &Arc<Self>,
         partitions: &[Arc<Partition>],
@@ -67,7 +71,9 @@ impl<M: Machine> Coordinator<M> {
         self.leadership_changed.notify_one();
     }
 
-    /// Loads the coordinator state (shards) of newly led partitions in the background. It first waits until the other nodes have heard of the new metadata version. Otherwise the old coordinators could still respond with outdated state.
+    /// Loads the coordinator state (shards) of newly led partitions in the background. It first
+    /// waits until the other nodes have heard of the new metadata version. Otherwise the old
+    /// coordinators could still respond with outdated state.
     fn load_after_handover(self: &Arc<Self>, shards: Vec<Arc<Shard<M>>>) {
         if shards.is_empty() {
             return;
@@ -92,7 +98,8 @@ impl<M: Machine> Coordinator<M> {
         shards.values().for_each(|shard| shard.resign());
     }
 
-    /// Builds a shard's state machine by replaying its partition on a blocking thread, and then lets it serve requests. If the disk is full, marks the shard for a later attempt.
+    /// Builds a shard's state machine by replaying its partition on a blocking thread, and then
+    /// lets it serve requests. If the disk is full, marks the shard for a later attempt.
     fn load_shard(self: &Arc<Self>, shard: Arc<Shard<M>>) {
         let coordinator = self.clone();
         self.env.supervisor.spawn_blocking(move || {
@@ -113,7 +120,8 @@ impl<M: Machine> Coordinator<M> {
                     state.end_offset = log_end;
                     state.deadline = machine.deadline();
                     if shard.partition.is_under_min_isr() {
-                        // A timer that is due would fail to write, and so cause the next load at once.
+                        // A timer that is due would fail to write, and so cause the next load at
+                        // once.
                         let earliest = coordinator.env.clock.monotonic() + UNDER_MIN_ISR_PAUSE;
                         state.deadline = state.deadline.map(|deadline| deadline.max(earliest));
                     }
@@ -133,12 +141,14 @@ impl<M: Machine> Coordinator<M> {
         });
     }
 
-    /// Retries the loads that failed because the disk was full. To be called every second or so while a disk is full.
+    /// Retries the loads that failed because the disk was full. To be called every second or so
+    /// while a disk is full.
     pub(crate) fn retry_loads(&self) {
         self.timer_wakeup.notify_one();
     }
 
-    /// Loads each shard again whose append or load has failed, unless a disk failure has fenced its log.
+    /// Loads each shard again whose append or load has failed, unless a disk failure has fenced its
+    /// log.
     pub(super) fn reload_failed_shards(self: &Arc<Self>) {
         for shard in self.shards() {
             let needs_reload = std::mem::take(&mut shard.state.lock().needs_reload);
@@ -150,14 +160,16 @@ impl<M: Machine> Coordinator<M> {
 }
 
 impl<M: Machine> Shard<M> {
-    /// Whether this broker still leads the partition in the shard's epoch, and its log is not closed. May open the log.
+    /// Whether this broker still leads the partition in the shard's epoch, and its log is not
+    /// closed. May open the log.
     fn is_still_leader(&self) -> bool {
         self.partition.is_leader()
             && self.partition.leader_epoch() == self.epoch
             && !matches!(self.partition.log(), Err(log::LogError::Closed))
     }
 
-    /// Drops the state machine, and replies to its waiting requests with `NotCoordinator`, so that clients look for the new coordinator.
+    /// Drops the state machine, and replies to its waiting requests with `NotCoordinator`, so that
+    /// clients look for the new coordinator.
     fn resign(&self) {
         let mut state = self.state.lock();
         state.has_resigned = true;

@@ -17,7 +17,8 @@ const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How long to wait before damaged records are read again.
 const REPAIR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Builds a coordinator's state machine by replaying its partition from the log start. Returns the machine and the log end offset.
+/// Builds a coordinator's state machine by replaying its partition from the log start. Returns the
+/// machine and the log end offset.
 ///
 /// Waits for damaged records while another replica may repair them, and skips those that are lost.
 pub(super) fn replay<M: Machine>(
@@ -30,7 +31,8 @@ pub(super) fn replay<M: Machine>(
     let end = log.log_end();
     while offset < end {
         let damages_before = log.damaged_ranges();
-        // Scans the log for damage, and returns whether more is quarantined now, by whomever. The next read then waits for its repair or skips it.
+        // Scans the log for damage, and returns whether more is quarantined now, by whomever. The
+        // next read then waits for its repair or skips it.
         let scrub_finds_damage = || {
             let _ = log.scrub(&Unthrottled);
             log.damaged_ranges() != damages_before
@@ -54,7 +56,8 @@ pub(super) fn replay<M: Machine>(
                 offset = damage.end_offset;
                 continue;
             }
-            // Records were deleted meanwhile, and with them perhaps a tombstone for what has been replayed.
+            // Records were deleted meanwhile, and with them perhaps a tombstone for what has been
+            // replayed.
             Err(ReadError::OutOfRange { log_start, .. }) if offset < log_start => {
                 return replay(partition, config);
             }
@@ -100,7 +103,8 @@ pub(super) fn replay<M: Machine>(
     Ok((machine, end))
 }
 
-/// Logs damaged records that the replay skips. Their changes are lost: a group gets its previous committed offsets, for example.
+/// Logs damaged records that the replay skips. Their changes are lost: a group gets its previous
+/// committed offsets, for example.
 fn log_lost_records<M: Machine>(partition: &Partition, offsets: std::ops::Range<Offset>) {
     tracing::error!(
         topic = M::TOPIC, partition = partition.id().index,

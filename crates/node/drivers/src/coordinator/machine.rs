@@ -12,13 +12,15 @@ use replication::Partition;
 pub trait Machine: Debug + Send + Sized + 'static {
     /// The topic.
     const TOPIC: &'static str;
-    /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays with the small one before it,
-    /// as an actor's reply must with its state.
+    /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays
+    /// with the small one before it, as an actor's reply must with its state.
     const HAS_LARGE_RECORDS: bool = false;
-    /// Whether an earlier release let users create a topic of that name. Such a topic is left alone.
+    /// Whether an earlier release let users create a topic of that name. Such a topic is left
+    /// alone.
     const MAY_BE_USER_TOPIC: bool = false;
-    /// Whether it copies records of other topics into its shard. It then needs those until the copies are acknowledged. A reader that has
-    /// finished a record needs it no more, even if its progress is lost.
+    /// Whether it copies records of other topics into its shard. It then needs those until the
+    /// copies are acknowledged. A reader that has finished a record needs it no more, even if its
+    /// progress is lost.
     const COPIES_RECORDS: bool = false;
     /// What a new machine needs.
     type Config: Clone + Debug + Send + Sync + 'static;
@@ -44,10 +46,12 @@ pub trait Machine: Debug + Send + Sized + 'static {
     /// Ends the replay. The machine gets requests from now on.
     fn finish_replay(&mut self, now: Duration);
 
-    /// Tells the machine that the wall time may turn out to be up to this many milliseconds later, because the nodes' clocks disagree.
+    /// Tells the machine that the wall time may turn out to be up to this many milliseconds later,
+    /// because the nodes' clocks disagree.
     fn set_clock_uncertainty(&mut self, _ms: i64) {}
 
-    /// Handles a request. The returned step has the reply under `token`, unless the machine parks the request in order to reply in a later step.
+    /// Handles a request. The returned step has the reply under `token`, unless the machine parks
+    /// the request in order to reply in a later step.
     fn handle_request(
         &mut self,
         now: Duration,
@@ -73,23 +77,27 @@ pub trait Machine: Debug + Send + Sized + 'static {
     /// Whether the request may write records.
     fn may_write(request: &Self::Request) -> bool;
 
-    /// Whether the partition can take what a request, or else the timers, may write. A rejected append costs a replay.
+    /// Whether the partition can take what a request, or else the timers, may write. A rejected
+    /// append costs a replay.
     fn has_capacity(_: &Arc<Partition>, _: Option<&Self::Request>) -> bool {
         true
     }
 
-    /// Whether two records, given their keys, must be in one batch, so that a crash leaves both or neither.
+    /// Whether two records, given their keys, must be in one batch, so that a crash leaves both or
+    /// neither.
     fn must_share_batch(_: &[u8], _: &[u8]) -> bool {
         false
     }
 
-    /// Adds the offsets that the machine's readers have not finished (their claims), so that retention keeps those.
+    /// Adds the offsets that the machine's readers have not finished (their claims), so that
+    /// retention keeps those.
     fn report_claims(&self, _: &mut crate::claims::ClaimsReport) {}
 
     /// The error reply to a request that does not reach the machine.
     fn reject_request(request: &Self::Request, error: ShardError) -> Self::Reply;
 
-    /// Turns a successful reply into an error, because its records could not be committed. Keeps a reply that is an error already.
+    /// Turns a successful reply into an error, because its records could not be committed. Keeps a
+    /// reply that is an error already.
     fn fail_reply(reply: Self::Reply, error: ShardError) -> Self::Reply;
 }
 

@@ -1,4 +1,5 @@
-//! Counts delayed records for operators. Reads the log, because a schedule only knows where timers are.
+//! Counts delayed records for operators. Reads the log, because a schedule only knows where timers
+//! are.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use super::schedule::DelaySchedule;
 use super::workers::Delays;
 use crate::drops::{ConsumerKind, DropReason};
 
-/// The most bytes that are read to count the records of a deleted topic. Changes of the metadata wait for that read.
+/// The most bytes that are read to count the records of a deleted topic. Changes of the metadata
+/// wait for that read.
 const DELETED_BYTES_MAX: usize = 16 << 20;
 
 /// What is hidden in a partition.
@@ -29,7 +31,8 @@ pub(crate) struct HiddenCount {
 }
 
 impl Delays {
-    /// Counts the offsets in `range` that are hidden from consumers, such as those of delayed records, and the partition's delayed records that are not due yet.
+    /// Counts the offsets in `range` that are hidden from consumers, such as those of delayed
+    /// records, and the partition's delayed records that are not due yet.
     ///
     /// Reads about `bytes_left` at most, subtracts what it has read, and blocks on the disk.
     pub(crate) fn count_hidden(
@@ -61,7 +64,8 @@ impl Delays {
         count
     }
 
-    /// Reports the undelivered records of a deleted topic as dropped, before its files go: delayed records, and half records (uncommitted transactional messages of RocketMQ).
+    /// Reports the undelivered records of a deleted topic as dropped, before its files go: delayed
+    /// records, and half records (uncommitted transactional messages of RocketMQ).
     pub(crate) fn report_deleted_topic(&self, topic: &Topic) {
         let mut bytes_left = DELETED_BYTES_MAX;
         for partition in topic.local_partitions() {
@@ -71,7 +75,8 @@ impl Delays {
             let mut waiting = 0;
             let result = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
             if let Some(DelaySchedule { timers, .. }) = &*worker.schedule.lock() {
-                // The count can be incomplete, for example because a closed log cannot be opened any more. Then use the number of batches with delayed records as a lower bound.
+                // The count can be incomplete, for example because a closed log cannot be opened
+                // any more. Then use the number of batches with delayed records as a lower bound.
                 if result.is_err() || bytes_left == 0 {
                     waiting = waiting.max(timers.waiting_batch_count().try_into().unwrap_or(0));
                 }
@@ -92,7 +97,9 @@ impl Delays {
         }
     }
 
-    /// Adds the number of a partition's delayed records that still wait for their delivery time to `waiting`. Reads them from the log, about `bytes_left` at most, because the schedule knows only their offset ranges. Fails unless the schedule is loaded.
+    /// Adds the number of a partition's delayed records that still wait for their delivery time to
+    /// `waiting`. Reads them from the log, about `bytes_left` at most, because the schedule knows
+    /// only their offset ranges. Fails unless the schedule is loaded.
     fn count_waiting(
         &self,
         partition: &Arc<Partition>,
@@ -109,7 +116,8 @@ impl Delays {
             .map(|schedule| schedule.timers.clone());
         let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
-        // The schedule knows the ranges with delayed records only up to `scanned_end`. Everything after that has to be read too.
+        // The schedule knows the ranges with delayed records only up to `scanned_end`. Everything
+        // after that has to be read too.
         let unread = timers.scanned_end()..partition.high_watermark();
         let scanned_ranges = timers
             .waiting_ranges()

@@ -1,6 +1,9 @@
-//! Half records, recalls and purges: what clients can ask of the schedule of a partition. A half record is a transactional message of RocketMQ, hidden until its producer commits it. A change record is a hidden record that stores one such change in the log.
+//! Half records, recalls and purges: what clients can ask of the schedule of a partition. A half
+//! record is a transactional message of RocketMQ, hidden until its producer commits it. A change
+//! record is a hidden record that stores one such change in the log.
 //!
-//! Each operation decides and appends under the schedule's lock. It then waits until the replicas have everything that it saw, so no response rests on a change that a failover can undo.
+//! Each operation decides and appends under the schedule's lock. It then waits until the replicas
+//! have everything that it saw, so no response rests on a change that a failover can undo.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,16 +35,20 @@ const HALF_RECORD_GROUP: &str = "transaction-check";
 /// A function that returns the user who sent a record, if a user did.
 pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
-/// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to `changes_end` in `epoch`.
+/// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to
+/// `changes_end` in `epoch`.
 struct UncommittedOutcome<T> {
     outcome: Result<T, PendingMessageError>,
     changes_end: Offset,
     epoch: LeaderEpoch,
 }
 
-/// Appends a change that takes up memory in the partition's delivery schedule: a new half record (an uncommitted transactional message), or a recall (which cancels a delayed record). Charges it to the per-user limit of `owner`, and returns its offset.
+/// Appends a change that takes up memory in the partition's delivery schedule: a new half record
+/// (an uncommitted transactional message), or a recall (which cancels a delayed record). Charges it
+/// to the per-user limit of `owner`, and returns its offset.
 ///
-/// `record` is the message of a half record. `owner_of` reads the user from the record of an earlier entry.
+/// `record` is the message of a half record. `owner_of` reads the user from the record of an
+/// earlier entry.
 fn append_change_for_user(
     schedule: &mut DelaySchedule,
     partition: &Arc<Partition>,
@@ -52,7 +59,8 @@ fn append_change_for_user(
 ) -> Result<Offset, PendingMessageError> {
     let owner = match owner {
         Some(owner) if schedule.timers.pending.has_capacity_for(change) => owner,
-        // Either there is no user to charge, or the partition's own limit is reached, which this call reports.
+        // Either there is no user to charge, or the partition's own limit is reached, which this
+        // call reports.
         _ => return schedule.append_change(change, record),
     };
 
@@ -77,9 +85,12 @@ fn append_change_for_user(
 }
 
 impl Delays {
-    /// Stores the first record of `batch` as a half record: a transactional message of RocketMQ, which stays hidden until [`Delays::end_half_record`] commits it. If it is still open at `first_check`, its producer is asked for the outcome. Returns its offset.
+    /// Stores the first record of `batch` as a half record: a transactional message of RocketMQ,
+    /// which stays hidden until [`Delays::end_half_record`] commits it. If it is still open at
+    /// `first_check`, its producer is asked for the outcome. Returns its offset.
     ///
-    /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half record matches, its offset is returned and nothing is appended.
+    /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half
+    /// record matches, its offset is returned and nothing is appended.
     pub async fn append_half_record(
         &self,
         partition: &Arc<Partition>,
@@ -120,7 +131,9 @@ impl Delays {
         .await
     }
 
-    /// Commits, rolls back or dead-letters the half record (an uncommitted transactional message of RocketMQ) at `offset`. `is_requested_record` confirms that the record there is the one that the client means.
+    /// Commits, rolls back or dead-letters the half record (an uncommitted transactional message of
+    /// RocketMQ) at `offset`. `is_requested_record` confirms that the record there is the one that
+    /// the client means.
     ///
     /// A repeated request succeeds, but one with another outcome fails.
     pub async fn end_half_record(
@@ -156,9 +169,12 @@ impl Delays {
         .await
     }
 
-    /// Cancels a delayed record that is not due yet. `key` has its due time and its original offset, and `is_requested_record` confirms that the record there is the one that the client means.
+    /// Cancels a delayed record that is not due yet. `key` has its due time and its original
+    /// offset, and `is_requested_record` confirms that the record there is the one that the client
+    /// means.
     ///
-    /// The cancellation (a recall) counts against the per-user limit of `owner`. `owner_of` reads the user from the record of an earlier one. A repeated request succeeds.
+    /// The cancellation (a recall) counts against the per-user limit of `owner`. `owner_of` reads
+    /// the user from the record of an earlier one. A repeated request succeeds.
     pub async fn recall(
         &self,
         partition: &Arc<Partition>,
@@ -177,7 +193,8 @@ impl Delays {
                     coordinators::delay::is_delayed_until(&entry.record(), key.due_time)
                         && is_requested_record(&entry.record())
                 }
-                // The record may have been moved to the end of the log before its original was deleted. Then only its key can identify it.
+                // The record may have been moved to the end of the log before its original was
+                // deleted. Then only its key can identify it.
                 None => {
                     let log_start = partition.log().map_err(unavailable)?.log_start();
                     (Offset::ZERO..log_start).contains(&key.original_offset)
@@ -209,7 +226,8 @@ impl Delays {
             .outcome
     }
 
-    /// Discards all delayed records of a partition, and returns their count and size. Those that are due already become visible first.
+    /// Discards all delayed records of a partition, and returns their count and size. Those that
+    /// are due already become visible first.
     pub async fn discard_delayed(
         &self,
         partition: &Arc<Partition>,
@@ -218,7 +236,8 @@ impl Delays {
             .await
     }
 
-    /// The partitions with half records (uncommitted transactional messages) that are due for a check with their producer.
+    /// The partitions with half records (uncommitted transactional messages) that are due for a
+    /// check with their producer.
     #[must_use]
     pub fn partitions_to_check(&self) -> Vec<Arc<Partition>> {
         let now = self.replicas.node.env.clock.wall_ms();
@@ -229,7 +248,9 @@ impl Delays {
         due.map(|handle| handle.worker.partition.clone()).collect()
     }
 
-    /// Returns some half records (uncommitted transactional messages of RocketMQ) whose producer should now be asked for the outcome, each with its number of checks so far. They are due again at `next_check`.
+    /// Returns some half records (uncommitted transactional messages of RocketMQ) whose producer
+    /// should now be asked for the outcome, each with its number of checks so far. They are due
+    /// again at `next_check`.
     #[env::boxed]
     pub async fn take_due_half_records(
         &self,
@@ -289,7 +310,9 @@ impl Delays {
         .await
     }
 
-    /// Stores that the broker has asked the producer of each of these half records (uncommitted transactional messages) for the outcome once more. Each key has the record's offset and the time at which to ask again.
+    /// Stores that the broker has asked the producer of each of these half records (uncommitted
+    /// transactional messages) for the outcome once more. Each key has the record's offset and the
+    /// time at which to ask again.
     #[env::boxed]
     pub async fn record_checks(
         &self,
@@ -306,7 +329,9 @@ impl Delays {
         .await
     }
 
-    /// Gives up on a half record (an uncommitted transactional message) whose producer has not resolved it after `check_count` checks. Copies it to the dead-letter topic `topic`, and ends it once that topic has it.
+    /// Gives up on a half record (an uncommitted transactional message) whose producer has not
+    /// resolved it after `check_count` checks. Copies it to the dead-letter topic `topic`, and ends
+    /// it once that topic has it.
     #[env::boxed]
     pub async fn dead_letter_half_record(
         &self,
@@ -328,7 +353,8 @@ impl Delays {
             cause: DeadLetterCause::Unresolved,
         }];
 
-        // Without a size limit, because a dead letter that only refers to a hidden record would lose its content.
+        // Without a size limit, because a dead letter that only refers to a hidden record would
+        // lose its content.
         let mut dead_letters = DeadLetterBatch::new(
             (HALF_RECORD_GROUP.into(), id.topic.clone(), id.index),
             dead_ranges,
@@ -344,7 +370,8 @@ impl Delays {
             .protect_copies(&id.topic, &topic.name)
             .await
             .map_err(unavailable)?;
-        // An earlier attempt may have written this dead letter, so the topic's leader looks for a duplicate.
+        // An earlier attempt may have written this dead letter, so the topic's leader looks for a
+        // duplicate.
         let duplicates = replicas::DuplicateSearch::Recent;
         // All these dead letters go to partition 0 of the topic.
         self.replicas
@@ -355,7 +382,9 @@ impl Delays {
             .await
     }
 
-    /// Runs `work` on a partition's schedule of delayed and transactional messages. Then waits until the replicas have acknowledged all changes to that schedule, so that a failover cannot undo the outcome.
+    /// Runs `work` on a partition's schedule of delayed and transactional messages. Then waits
+    /// until the replicas have acknowledged all changes to that schedule, so that a failover cannot
+    /// undo the outcome.
     async fn with_schedule<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
@@ -374,7 +403,9 @@ impl Delays {
         outcome
     }
 
-    /// Runs `work` under the lock of a partition's schedule of delayed records, on a thread that may read the disk. Waits for no replica, but returns the offset that has to be acknowledged for the outcome to be final.
+    /// Runs `work` under the lock of a partition's schedule of delayed records, on a thread that
+    /// may read the disk. Waits for no replica, but returns the offset that has to be acknowledged
+    /// for the outcome to be final.
     async fn with_schedule_uncommitted<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,

@@ -1,6 +1,7 @@
 //! Finds the hidden records in a range of offsets. Waits for the disk.
 //!
-//! Records that no replica has intact are reported and skipped, so that they do not hold back all others.
+//! Records that no replica has intact are reported and skipped, so that they do not hold back all
+//! others.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use replicas::entries::{Entry, RecordWindow};
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Visits the delayed records in a range of the log, each with its timer and its batch header. Skips those of aborted transactions, so the range must not pass the last stable offset. Returns the bytes read.
+/// Visits the delayed records in a range of the log, each with its timer and its batch header.
+/// Skips those of aborted transactions, so the range must not pass the last stable offset. Returns
+/// the bytes read.
 pub(super) fn for_each_delayed_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
@@ -38,7 +41,8 @@ pub(super) fn for_each_delayed_record(
     })
 }
 
-/// Visits the hidden records that the broker may have written itself for delayed delivery, such as checkpoints and snapshots. Those are in batches without a producer id. Returns the bytes read.
+/// Visits the hidden records that the broker may have written itself for delayed delivery, such as
+/// checkpoints and snapshots. Those are in batches without a producer id. Returns the bytes read.
 pub(super) fn for_each_broker_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
@@ -52,7 +56,8 @@ pub(super) fn for_each_broker_record(
     })
 }
 
-/// Reads the record at an offset, even if it is hidden from consumers. `None` if the log does not have it.
+/// Reads the record at an offset, even if it is hidden from consumers. `None` if the log does not
+/// have it.
 pub(super) fn read_entry(
     partition: &Arc<Partition>,
     offset: Offset,
@@ -73,7 +78,8 @@ pub(super) fn read_entry(
     Ok(extract_entry(&batch_bytes, offset))
 }
 
-/// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.
+/// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot
+/// be read.
 pub(super) fn extract_entry(batch: &Bytes, offset: Offset) -> Option<Entry> {
     let mut window = RecordWindow::empty_at(offset);
     window.add_batch(&Batch::parse(batch).ok()?, batch).ok()?;
@@ -123,7 +129,8 @@ fn log_damage(partition: &Partition, offsets: Range<Offset>, error: &str) {
     );
 }
 
-/// Visits the batches that overlap the range and have records hidden from consumers. Returns the bytes read.
+/// Visits the batches that overlap the range and have records hidden from consumers. Returns the
+/// bytes read.
 fn for_each_hidden_batch(
     partition: &Arc<Partition>,
     range: Range<Offset>,
@@ -134,7 +141,8 @@ fn for_each_hidden_batch(
         .map(|()| usize::MAX - bytes_left)
 }
 
-/// Visits the batches that overlap the range and have records hidden from consumers, such as delayed ones. Subtracts the bytes read from `bytes_left`, and stops when that reaches zero.
+/// Visits the batches that overlap the range and have records hidden from consumers, such as
+/// delayed ones. Subtracts the bytes read from `bytes_left`, and stops when that reaches zero.
 ///
 /// Fails at damage that may still be repaired. Logs and skips records that no replica has intact.
 pub(super) fn for_each_hidden_batch_limited(
@@ -152,7 +160,8 @@ pub(super) fn for_each_hidden_batch_limited(
             other => other,
         };
         let slice = match read_result {
-            // The damage may still be repaired from another replica. Fail for now, so that a later attempt reads the records.
+            // The damage may still be repaired from another replica. Fail for now, so that a later
+            // attempt reads the records.
             Err(error) if partition.report_read_error(&error) => {
                 return Err(error.into());
             }

@@ -1,6 +1,10 @@
-//! Drives the timers of one partition in one leader epoch: finds the delayed records in the log, and appends them again when due. A checkpoint is a hidden record that says which timers have fired.
+//! Drives the timers of one partition in one leader epoch: finds the delayed records in the log,
+//! and appends them again when due. A checkpoint is a hidden record that says which timers have
+//! fired.
 //!
-//! Timers count once they are below the last stable offset. Checkpoints count as soon as they are in the log, because a leader never truncates its own. Records may be deleted only once their checkpoints are acknowledged.
+//! Timers count once they are below the last stable offset. Checkpoints count as soon as they are
+//! in the log, because a leader never truncates its own. Records may be deleted only once their
+//! checkpoints are acknowledged.
 //!
 //! Everything here may wait for the disk.
 
@@ -23,10 +27,12 @@ use super::scan;
 /// The most bytes of records that one call of `reappend_records` holds in memory.
 const REAPPEND_BYTES_MAX: usize = 8 << 20;
 
-/// The growth of the log after which a snapshot is written. A new leader reads about that much twice.
+/// The growth of the log after which a snapshot is written. A new leader reads about that much
+/// twice.
 const SNAPSHOT_INTERVAL_BYTES: usize = 8 << 20;
 
-/// Waiting records of up to this total size are moved to the end of the log, however little space that frees.
+/// Waiting records of up to this total size are moved to the end of the log, however little space
+/// that frees.
 const SMALL_MOVE_BYTES: u64 = 1 << 20;
 
 /// The number and size of a partition's delayed records.
@@ -48,7 +54,8 @@ pub(super) struct DelaySchedule {
     pub handled_count: usize,
     /// All checkpoints that the timers know are below this offset.
     checkpoints_end: Offset,
-    /// The number of records that were appended again, and that the replicas have not acknowledged yet.
+    /// The number of records that were appended again, and that the replicas have not acknowledged
+    /// yet.
     in_flight: usize,
     /// No delayed record waits below this offset, whichever replica leads next.
     first_delayed_offset: Offset,
@@ -61,13 +68,16 @@ pub(super) struct DelaySchedule {
     /// An upload waits for everything below this offset.
     move_below: Offset,
     bytes_since_snapshot: usize,
-    /// The last snapshot, and the offset that has to be acknowledged for every later leader to have it.
+    /// The last snapshot, and the offset that has to be acknowledged for every later leader to have
+    /// it.
     snapshot: Option<(DelayTimers, Offset)>,
 }
 
-/// Finds the last snapshot of the delayed records' timers in the range `offsets` of a log. Returns the restored timers, and the snapshot's offset.
+/// Finds the last snapshot of the delayed records' timers in the range `offsets` of a log. Returns
+/// the restored timers, and the snapshot's offset.
 ///
-/// The broker also writes other bookkeeping records that consumers do not see. This calls `visit` for all of those after the snapshot, and perhaps some before it, in no fixed order.
+/// The broker also writes other bookkeeping records that consumers do not see. This calls `visit`
+/// for all of those after the snapshot, and perhaps some before it, in no fixed order.
 fn find_last_snapshot(
     partition: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
@@ -94,7 +104,9 @@ fn find_last_snapshot(
     Ok(restored)
 }
 
-/// The offset ranges that delayed delivery no longer needs. They are in the part of the log that `timers` has read. They have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
+/// The offset ranges that delayed delivery no longer needs. They are in the part of the log that
+/// `timers` has read. They have neither a waiting delayed record nor an open half record (an
+/// uncommitted transactional message).
 fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
     let halves = timers
         .pending
@@ -115,9 +127,11 @@ fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
 }
 
 impl DelaySchedule {
-    /// Rebuilds a partition's schedule of delayed records, by reading the log from the last snapshot of its timers on.
+    /// Rebuilds a partition's schedule of delayed records, by reading the log from the last
+    /// snapshot of its timers on.
     ///
-    /// The log has two more kinds of bookkeeping records. Checkpoints say which delayed records are delivered. Changes open or end RocketMQ's transactional messages, or cancel delayed ones.
+    /// The log has two more kinds of bookkeeping records. Checkpoints say which delayed records are
+    /// delivered. Changes open or end RocketMQ's transactional messages, or cancel delayed ones.
     pub fn load(
         partition: Arc<Partition>,
         epoch: LeaderEpoch,
@@ -148,7 +162,8 @@ impl DelaySchedule {
         }
 
         timers.copy_checkpoints_from(&checkpoints);
-        // Nothing is known to be acknowledged yet. So all offsets from `start` on count as needed, until the replicas have the log up to `end`.
+        // Nothing is known to be acknowledged yet. So all offsets from `start` on count as needed,
+        // until the replicas have the log up to `end`.
         let mut schedule = DelaySchedule {
             partition,
             epoch,
@@ -173,7 +188,8 @@ impl DelaySchedule {
         self.first_delayed_offset.min(self.first_half_offset)
     }
 
-    /// The offset ranges that no leader will read again for delayed delivery. A new one begins at the last snapshot of the timers, and goes back only for the records that waited then.
+    /// The offset ranges that no leader will read again for delayed delivery. A new one begins at
+    /// the last snapshot of the timers, and goes back only for the records that waited then.
     ///
     /// Empty until that snapshot is acknowledged.
     pub fn unneeded_ranges(&self) -> Vec<std::ops::Range<Offset>> {
@@ -184,7 +200,8 @@ impl DelaySchedule {
         acknowledged.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(timers))
     }
 
-    /// The offset ranges of a mirrored partition that delayed delivery does not need. A mirror runs no timers, so this goes by the last snapshot of them that it has copied from its source.
+    /// The offset ranges of a mirrored partition that delayed delivery does not need. A mirror runs
+    /// no timers, so this goes by the last snapshot of them that it has copied from its source.
     pub fn unneeded_ranges_of_mirror(
         partition: &Arc<Partition>,
         start: Offset,
@@ -193,9 +210,11 @@ impl DelaySchedule {
         Ok(restored.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(&timers)))
     }
 
-    /// Makes the next step write a snapshot of the delayed records' timers, if that may let retention delete records below `end`. Returns whether it will.
+    /// Makes the next step write a snapshot of the delayed records' timers, if that may let
+    /// retention delete records below `end`. Returns whether it will.
     ///
-    /// That is so if a waiting record holds the log start back, and the last snapshot does not reach `end`. A snapshot shows the gaps between waiting records, which can be deleted.
+    /// That is so if a waiting record holds the log start back, and the last snapshot does not
+    /// reach `end`. A snapshot shows the gaps between waiting records, which can be deleted.
     pub fn plan_snapshot(&mut self, end: Offset) -> bool {
         let snapshot_end = self
             .snapshot
@@ -214,9 +233,11 @@ impl DelaySchedule {
         self.changes_end
     }
 
-    /// Appends a record that stores `change`, and applies the change to the schedule. Returns the record's offset.
+    /// Appends a record that stores `change`, and applies the change to the schedule. Returns the
+    /// record's offset.
     ///
-    /// The change opens, updates or ends a half record (an uncommitted transactional message), or cancels a delayed record. `record` is the message that goes with it, if any.
+    /// The change opens, updates or ends a half record (an uncommitted transactional message), or
+    /// cancels a delayed record. `record` is the message that goes with it, if any.
     pub fn append_change(
         &mut self,
         change: PendingMessageChange,
@@ -247,9 +268,12 @@ impl DelaySchedule {
         Ok(appended.info.first_offset)
     }
 
-    /// Reads the new part of the log up to the last stable offset, and adds a timer for each delayed record. Then advances the offsets below which retention may delete, as far as the replicas have acknowledged.
+    /// Reads the new part of the log up to the last stable offset, and adds a timer for each
+    /// delayed record. Then advances the offsets below which retention may delete, as far as the
+    /// replicas have acknowledged.
     ///
-    /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records that say which timers have fired.
+    /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records
+    /// that say which timers have fired.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
         let DelaySchedule {
             partition,
@@ -273,12 +297,15 @@ impl DelaySchedule {
             self.first_delayed_offset = timers.first_waiting_offset();
             self.in_flight = 0;
         }
-        // A cancelled (recalled) record may have been moved to the end of the log. Keep its recall until all such copies have been read.
+        // A cancelled (recalled) record may have been moved to the end of the log. Keep its recall
+        // until all such copies have been read.
         if last_stable >= self.checkpoints_end {
             timers.forget_recalls();
         }
 
-        // The offset of the first open half record (uncommitted transactional message) may advance only once the changes that led to it are acknowledged. Under load, the latest change never is. So first try the value from an earlier call.
+        // The offset of the first open half record (uncommitted transactional message) may advance
+        // only once the changes that led to it are acknowledged. Under load, the latest change
+        // never is. So first try the value from an earlier call.
         let latest = (
             timers
                 .pending
@@ -296,7 +323,8 @@ impl DelaySchedule {
         Ok(is_acknowledged)
     }
 
-    /// Counts the delayed records that consumers cannot read yet, including those whose delivery is not acknowledged, and estimates their size.
+    /// Counts the delayed records that consumers cannot read yet, including those whose delivery is
+    /// not acknowledged, and estimates their size.
     pub fn backlog(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         self.catch_up()?;
         let count = self.timers.count_waiting(|range, visit| {
@@ -314,7 +342,8 @@ impl DelaySchedule {
         })
     }
 
-    /// Discards all delayed records that are not due yet, by appending a checkpoint that says that they are done. Returns their count and size.
+    /// Discards all delayed records that are not due yet, by appending a checkpoint that says that
+    /// they are done. Returns their count and size.
     pub fn discard(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         let mut backlog = self.backlog()?;
         // Records whose delivery is under way are not discarded.
@@ -332,9 +361,12 @@ impl DelaySchedule {
         Ok(backlog)
     }
 
-    /// Decides whether to move the waiting delayed records below `end` to the end of the log, so that the `blocked_bytes` behind them can be uploaded to tiered storage. Returns whether the next steps move records.
+    /// Decides whether to move the waiting delayed records below `end` to the end of the log, so
+    /// that the `blocked_bytes` behind them can be uploaded to tiered storage. Returns whether the
+    /// next steps move records.
     ///
-    /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied again for every upload.
+    /// A move has to free twice what it copies. Otherwise a log full of waiting records would be
+    /// copied again for every upload.
     pub fn plan_move(&mut self, end: Offset, blocked_bytes: u64) -> bool {
         if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(blocked_bytes / 2) {
             self.move_below = self.move_below.max(end.min(self.timers.scanned_end()));
@@ -346,9 +378,12 @@ impl DelaySchedule {
         self.timers.first_waiting_offset() < self.move_below
     }
 
-    /// Delivers some of the delayed records that are due. Moves those that block an upload to tiered storage to the end of the log. Also writes a snapshot of the timers once the log has grown enough.
+    /// Delivers some of the delayed records that are due. Moves those that block an upload to
+    /// tiered storage to the end of the log. Also writes a snapshot of the timers once the log has
+    /// grown enough.
     ///
-    /// Returns when to call again if the high watermark does not move before. `None` means only when it moves.
+    /// Returns when to call again if the high watermark does not move before. `None` means only
+    /// when it moves.
     pub fn step(
         &mut self,
         node: &Node,
@@ -378,12 +413,15 @@ impl DelaySchedule {
             return Ok(None);
         }
 
-        // The calls above may have found that nothing waits any more in some offset ranges from an old snapshot.
+        // The calls above may have found that nothing waits any more in some offset ranges from an
+        // old snapshot.
         self.first_delayed_offset = self.timers.first_waiting_offset();
         Ok(self.timers.next_due())
     }
 
-    /// Reads up to `REAPPEND_BYTES_MAX` of the delayed records that `action` selects, and appends them again: as visible copies if they are due, or still hidden in order to move them to the end of the log.
+    /// Reads up to `REAPPEND_BYTES_MAX` of the delayed records that `action` selects, and appends
+    /// them again: as visible copies if they are due, or still hidden in order to move them to the
+    /// end of the log.
     fn reappend_records(&mut self, node: &Node, action: TimerAction) -> Result<(), ScheduleError> {
         let mut selection = TimerSelection::new(&mut self.timers, action, REAPPEND_BYTES_MAX);
         let id = self.partition.id();
@@ -391,7 +429,8 @@ impl DelaySchedule {
         while let Some(range) = selection.next_range() {
             scan::for_each_delayed_record(&self.partition, range, |timer, record, batch| {
                 if selection.is_recalled(timer) {
-                    // The record's delivery was cancelled. It gets no copy, but the checkpoint still has to mark it as done.
+                    // The record's delivery was cancelled. It gets no copy, but the checkpoint
+                    // still has to mark it as done.
                     selection.offer(timer, || (RecordContent::RECALLED, 0));
                 } else {
                     selection.offer(timer, || {
@@ -419,7 +458,9 @@ impl DelaySchedule {
         Ok(())
     }
 
-    /// Postpones each due record whose producer an ACL now denies writing to the topic. Such a record was acknowledged, so it is kept until the denial is removed. Reports the last such denial to operators.
+    /// Postpones each due record whose producer an ACL now denies writing to the topic. Such a
+    /// record was acknowledged, so it is kept until the denial is removed. Reports the last such
+    /// denial to operators.
     fn postpone_denied(
         &self,
         node: &Node,
@@ -448,7 +489,8 @@ impl DelaySchedule {
         }
     }
 
-    /// Appends a batch with a checkpoint or a snapshot, and remembers the offset that has to be acknowledged.
+    /// Appends a batch with a checkpoint or a snapshot, and remembers the offset that has to be
+    /// acknowledged.
     fn append_checkpoint_batch(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {
         self.checkpoints_end = self.partition.append_delayed(batch, self.epoch)?.end_offset;
         Ok(())

@@ -23,13 +23,15 @@ use replicas::error::PartitionError;
 use replicas::offsets::{OffsetError, delete_records};
 use replicas::read::wait_for_records;
 
-/// How many steps may run at the same time, and how many loads. Each takes a thread and some megabytes.
+/// How many steps may run at the same time, and how many loads. Each takes a thread and some
+/// megabytes.
 const CONCURRENCY_MAX: usize = 4;
 
 /// The pause after a step. Records that become due meanwhile share a batch.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 
-/// The pause after a step with so many records. Each step costs a sync, which a busy partition needs for its producers.
+/// The pause after a step with so many records. Each step costs a sync, which a busy partition
+/// needs for its producers.
 const BUSY_STEP_PAUSE: Duration = Duration::from_millis(15);
 const BUSY_STEP_RECORDS: usize = 24;
 
@@ -97,7 +99,9 @@ impl Delays {
         }
     }
 
-    /// If `topic` has delayed delivery, starts a worker for each partition that this node now leads, and ends the workers of partitions that it no longer leads. A mirror's partition gets none, because it only copies its source's log.
+    /// If `topic` has delayed delivery, starts a worker for each partition that this node now
+    /// leads, and ends the workers of partitions that it no longer leads. A mirror's partition gets
+    /// none, because it only copies its source's log.
     pub(crate) fn follow_leadership(&self, topic: &Topic) {
         if !topic.config().delivery_delay {
             return;
@@ -139,7 +143,9 @@ impl Delays {
             .retain(|_, handle| handle.worker.is_current());
     }
 
-    /// Serves a DeleteRecords request: deletes all records below `before`, or without it all acknowledged records. Fails if one of them still waits for its delayed delivery. The caller checks the topic's `cleanup.policy`.
+    /// Serves a DeleteRecords request: deletes all records below `before`, or without it all
+    /// acknowledged records. Fails if one of them still waits for its delayed delivery. The caller
+    /// checks the topic's `cleanup.policy`.
     ///
     /// Returns the new log start offset.
     pub fn delete_records(
@@ -173,7 +179,8 @@ impl Delays {
         )
     }
 
-    /// The offset below which retention may delete as far as delayed delivery is concerned: no record below it still waits for its delivery time. It is at most the high watermark.
+    /// The offset below which retention may delete as far as delayed delivery is concerned: no
+    /// record below it still waits for its delivery time. It is at most the high watermark.
     pub(crate) fn first_undelivered_offset(&self, partition: &Partition, log: &Log) -> Offset {
         // Records above the high watermark stay, because followers may still lack them.
         let high_watermark = partition.high_watermark();
@@ -181,13 +188,15 @@ impl Delays {
             return high_watermark;
         }
         if partition.is_mirror() {
-            // The source cluster deletes no waiting record, so a mirror may delete what its source has.
+            // The source cluster deletes no waiting record, so a mirror may delete what its source
+            // has.
             return partition
                 .mirror_source_start()
                 .max(log.log_start())
                 .min(high_watermark);
         }
-        // Without a loaded schedule, as on a follower, nothing may go. A follower deletes only what its leader has deleted.
+        // Without a loaded schedule, as on a follower, nothing may go. A follower deletes only what
+        // its leader has deleted.
         let first_waiting = self
             .worker_of(partition)
             .and_then(|worker| Some(worker.schedule.lock().as_ref()?.first_waiting_offset()));
@@ -196,9 +205,12 @@ impl Delays {
         })
     }
 
-    /// The offsets of a partition that delayed delivery still needs, so that retention has to keep them. That is everything from the first waiting record on, except for some gaps. Those are the ranges without waiting records in the last acknowledged snapshot of the timers.
+    /// The offsets of a partition that delayed delivery still needs, so that retention has to keep
+    /// them. That is everything from the first waiting record on, except for some gaps. Those are
+    /// the ranges without waiting records in the last acknowledged snapshot of the timers.
     ///
-    /// Retention would like to delete up to `deletable_end`. If the result prevents that, this asks for a new snapshot, so that a later call returns less.
+    /// Retention would like to delete up to `deletable_end`. If the result prevents that, this asks
+    /// for a new snapshot, so that a later call returns less.
     pub(crate) fn claimed_offsets(
         &self,
         partition: &Arc<Partition>,
@@ -227,9 +239,11 @@ impl Delays {
         claims
     }
 
-    /// The offset up to which records may be uploaded to tiered storage: that of the first delayed record that still waits, because delivery reads only the local disk.
+    /// The offset up to which records may be uploaded to tiered storage: that of the first delayed
+    /// record that still waits, because delivery reads only the local disk.
     ///
-    /// If waiting records hold back enough data, has them appended again at the end of the log, so that a later call returns more.
+    /// If waiting records hold back enough data, has them appended again at the end of the log, so
+    /// that a later call returns more.
     pub(crate) fn upload_limit(
         &self,
         partition: &Partition,
@@ -238,7 +252,8 @@ impl Delays {
         let first_waiting = self.first_undelivered_offset(partition, log);
         let image = self.replicas.node.image();
         let id = partition.id();
-        // Records move only while all replicas are in sync. One that lacks the moved record could lose it in an unclean election.
+        // Records move only while all replicas are in sync. One that lacks the moved record could
+        // lose it in an unclean election.
         let metadata = image
             .topic_by_id(id.topic_id)
             .and_then(|topic| topic.partition(id.index));
@@ -249,7 +264,8 @@ impl Delays {
                 .is_some_and(|tiering| tiering.is_uploading);
 
         if let Some(worker) = self.worker_of(partition).filter(|_| may_move) {
-            // The upload would take the sealed segments, and also the active one if retention has expired it.
+            // The upload would take the sealed segments, and also the active one if retention has
+            // expired it.
             let uploadable_end = log
                 .active_base_offset()
                 .max(log.preview_retention(partition.high_watermark())?.0);
@@ -266,7 +282,8 @@ impl Delays {
         Ok(first_waiting)
     }
 
-    /// Rejects the deletion of the records below `end` if a backup is being finished, or if one of them still waits for its delayed delivery.
+    /// Rejects the deletion of the records below `end` if a backup is being finished, or if one of
+    /// them still waits for its delayed delivery.
     fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetError> {
         if self.replicas.are_deletions_blocked() {
             return Err(OffsetError::Unavailable(
@@ -277,7 +294,8 @@ impl Delays {
             return Ok(());
         }
 
-        // Without a loaded schedule, nobody knows which records wait. The client gets a retriable error.
+        // Without a loaded schedule, nobody knows which records wait. The client gets a retriable
+        // error.
         let worker = self
             .worker_of(partition)
             .ok_or(PartitionError::HighWatermarkUnknown)?;
@@ -303,7 +321,8 @@ impl DelayWorker {
         Timestamp(self.context.env.clock.wall_ms())
     }
 
-    /// Delivers the partition's delayed records until the leader epoch ends or a disk failure fences the log. After other failures, it reloads its schedule from the log and goes on.
+    /// Delivers the partition's delayed records until the leader epoch ends or a disk failure
+    /// fences the log. After other failures, it reloads its schedule from the log and goes on.
     async fn run(self: Arc<DelayWorker>) {
         let mut last_error = String::new();
         // A closed, empty log need not be opened, so this waits for its first record or a request.
@@ -338,7 +357,8 @@ impl DelayWorker {
         }
     }
 
-    /// Loads the partition's schedule of delayed records, and then delivers what is due whenever the high watermark moves or a timer expires. Returns only on an error.
+    /// Loads the partition's schedule of delayed records, and then delivers what is due whenever
+    /// the high watermark moves or a timer expires. Returns only on an error.
     async fn load_and_deliver(
         self: &Arc<DelayWorker>,
     ) -> Result<std::convert::Infallible, ScheduleError> {
@@ -365,14 +385,16 @@ impl DelayWorker {
     }
 
     fn load_schedule(&self) -> Result<(), ScheduleError> {
-        // Requests are rejected meanwhile, so that none appends a change that the new schedule misses.
+        // Requests are rejected meanwhile, so that none appends a change that the new schedule
+        // misses.
         *self.schedule.lock() = None;
         let schedule = DelaySchedule::load(self.partition.clone(), self.epoch)?;
         *self.schedule.lock() = Some(schedule);
         Ok(())
     }
 
-    /// Delivers some of the delayed records that are due. Returns when the next step is due, and how many delayed records this one has found or appended.
+    /// Delivers some of the delayed records that are due. Returns when the next step is due, and
+    /// how many delayed records this one has found or appended.
     fn run_step(&self) -> Result<(Option<Timestamp>, usize), ScheduleError> {
         let mut slot = self.schedule.lock();
         // After a failure, the schedule no longer matches the log and is not put back.
@@ -384,7 +406,8 @@ impl DelayWorker {
         Ok((next_due, record_count))
     }
 
-    /// Stores in `next_check_ms` when the next half record (an uncommitted transactional message) is due for a check with its producer.
+    /// Stores in `next_check_ms` when the next half record (an uncommitted transactional message)
+    /// is due for a check with its producer.
     pub(super) fn update_next_check(&self, schedule: &DelaySchedule) {
         let next = schedule.timers.pending.next_check();
         self.next_check_ms.store(
@@ -393,7 +416,8 @@ impl DelayWorker {
         );
     }
 
-    /// Runs `work` on a blocking thread, once one of `permits` is free. Those limit how many partitions do such work at a time.
+    /// Runs `work` on a blocking thread, once one of `permits` is free. Those limit how many
+    /// partitions do such work at a time.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<DelayWorker>,
         permits: &Semaphore,
@@ -406,7 +430,8 @@ impl DelayWorker {
             .map_err(|_| ScheduleError::Interrupted)?
     }
 
-    /// Sleeps until the wall time `due`, or for ever without one. Wakes regularly, because the wall clock may jump.
+    /// Sleeps until the wall time `due`, or for ever without one. Wakes regularly, because the wall
+    /// clock may jump.
     async fn sleep_until(&self, due: Option<Timestamp>) {
         let Some(due) = due else {
             return std::future::pending().await;

@@ -53,7 +53,8 @@ impl Cluster for GroupCluster {
         Arc::new(ImageTopics(self.quorum.image()))
     }
 
-    /// The settings that apply to a group of the given protocol: its timeouts, its size limit, its assignors, and whether it may convert from or to the classic protocol.
+    /// The settings that apply to a group of the given protocol: its timeouts, its size limit, its
+    /// assignors, and whether it may convert from or to the classic protocol.
     fn group_config(&self, group_id: &str, kind: GroupType) -> ManagedGroupConfig {
         let settings = self.settings.for_group(group_id);
         let (member_settings, initial_delay) = match kind {

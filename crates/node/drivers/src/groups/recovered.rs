@@ -1,7 +1,9 @@
-//! Rewinds committed offsets that point into records which a recovery has discarded. Also tells whether a share group is older than a
-//! recovery.
+//! Rewinds committed offsets that point into records which a recovery has discarded. Also tells
+//! whether a share group is older than a recovery.
 //!
-//! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard stores the partition's epoch with each commit, and the coordinator asks before it returns the offset.
+//! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So
+//! the shard stores the partition's epoch with each commit, and the coordinator asks before it
+//! returns the offset.
 
 use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
 use metadata::{Image, TopicId};
@@ -22,9 +24,13 @@ pub(super) enum FetchScope {
 }
 
 impl Groups {
-    /// Corrects the response to an OffsetFetch after an unclean election. If a partition has lost records since an offset was committed, lowers the offset to the end of the leader epoch of that commit.
+    /// Corrects the response to an OffsetFetch after an unclean election. If a partition has lost
+    /// records since an offset was committed, lowers the offset to the end of the leader epoch of
+    /// that commit.
     ///
-    /// A request that names its partitions comes from a consumer that will resume there. It fails with a retriable error until the leaders have responded, and its corrections are stored. A request for all offsets stores nothing.
+    /// A request that names its partitions comes from a consumer that will resume there. It fails
+    /// with a retriable error until the leaders have responded, and its corrections are stored. A
+    /// request for all offsets stores nothing.
     #[env::boxed]
     pub(super) async fn rewind_truncated_offsets(
         &self,
@@ -89,7 +95,8 @@ impl Groups {
 
                 let corrected = CommittedOffset {
                     offset: valid_offset,
-                    // The stored leader epoch is that of the last record read, so it does not fit a lowered offset.
+                    // The stored leader epoch is that of the last record read, so it does not fit a
+                    // lowered offset.
                     leader_epoch: if valid_offset < stored.offset {
                         LeaderEpoch::NONE
                     } else {
@@ -113,7 +120,8 @@ impl Groups {
         Ok(topics)
     }
 
-    /// Whether a share group already used a topic before the last unclean election of its partition of `__share_group_state`, which may have lost its progress. Asks the group's coordinator.
+    /// Whether a share group already used a topic before the last unclean election of its partition
+    /// of `__share_group_state`, which may have lost its progress. Asks the group's coordinator.
     pub(crate) async fn used_before_recovery(
         &self,
         group: &str,
@@ -143,7 +151,8 @@ impl Groups {
             .map_err(|error| error.to_string())?
     }
 
-    /// Whether a share group that this node coordinates already used a topic before the unclean election in `__share_group_state` that began the leader epoch `recovery_epoch`.
+    /// Whether a share group that this node coordinates already used a topic before the unclean
+    /// election in `__share_group_state` that began the leader epoch `recovery_epoch`.
     pub(crate) async fn used_before_recovery_locally(
         &self,
         group: &str,
@@ -154,7 +163,8 @@ impl Groups {
             Err(GroupError::GroupIdNotFound | GroupError::InvalidGroupId) => return Ok(false),
             result => result.map_err(|error| error.to_string())?.topics,
         };
-        // The group has stored the epoch of the last such election at the time when it began to use the topic.
+        // The group has stored the epoch of the last such election at the time when it began to use
+        // the topic.
         Ok(used_topics.iter().any(|used_topic| {
             used_topic.id == topic.0.into_bytes()
                 && used_topic.state_recovery_epoch.0 < recovery_epoch
@@ -162,7 +172,8 @@ impl Groups {
     }
 }
 
-/// Returns a committed offset with the leader epoch of its commit, if its partition has lost records since. The partition's leader then has to validate it.
+/// Returns a committed offset with the leader epoch of its commit, if its partition has lost
+/// records since. The partition's leader then has to validate it.
 fn position_to_validate(
     image: &Image,
     topic: &str,

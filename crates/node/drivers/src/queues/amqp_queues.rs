@@ -1,7 +1,8 @@
 //! The queues of AMQP and STOMP, and the retention of their topics.
 //!
-//! The broker's default retention deletes only what such a queue is done with. A retention that an operator has set on the topic
-//! applies to all records. Either way, the queue is opened here when records expire, because it may have no consumer.
+//! The broker's default retention deletes only what such a queue is done with. A retention that an
+//! operator has set on the topic applies to all records. Either way, the queue is opened here when
+//! records expire, because it may have no consumer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,13 +21,16 @@ use super::key_index::queue_id;
 use super::table::Queues;
 use crate::groups::GroupError;
 
-/// How long retention gets to delete the records that it has announced, before their queue is opened.
+/// How long retention gets to delete the records that it has announced, before their queue is
+/// opened.
 const TRIM_CHECK_DELAY: Duration = Duration::from_secs(1);
-/// The time limit for opening a queue. One that takes longer is tried again in the next cycle of retention.
+/// The time limit for opening a queue. One that takes longer is tried again in the next cycle of
+/// retention.
 const TRIM_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_TRIM_CHECKS: usize = 16;
 
-/// The names under which an AMQP queue's delivery state is stored, one for each priority level. Each name has an id and the start offset 0. A stream queue stores none.
+/// The names under which an AMQP queue's delivery state is stored, one for each priority level.
+/// Each name has an id and the start offset 0. A stream queue stores none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     let level_count = if queue.arguments.is_stream() {
         0
@@ -37,7 +41,8 @@ pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
 }
 
 impl Queues {
-    /// The offsets that the queue `name` has not finished in a partition. `None` unless that queue is open and loaded on this node.
+    /// The offsets that the queue `name` has not finished in a partition. `None` unless that queue
+    /// is open and loaded on this node.
     pub(crate) fn unfinished_offsets(
         &self,
         name: &str,
@@ -49,7 +54,8 @@ impl Queues {
         queue.with_machine(|machine| machine.unfinished_ranges().collect())
     }
 
-    /// The offsets of a partition that an AMQP queue is done with, in order, according to its stored progress. Acknowledgements that are not stored yet are missing.
+    /// The offsets of a partition that an AMQP queue is done with, in order, according to its
+    /// stored progress. Acknowledgements that are not stored yet are missing.
     #[env::boxed]
     pub async fn done_offsets(
         &self,
@@ -65,27 +71,31 @@ impl Queues {
             topic: queue.topic.0.into_bytes(),
             partition,
         })];
-        // Each priority level has its own progress, and skips the records of the others. So a record is done once it is done in all.
+        // Each priority level has its own progress, and skips the records of the others. So a
+        // record is done once it is done in all.
         let mut done_in_all = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
         for name in progress_names(queue) {
             let mut states = self
                 .call_coordinator_with_retries(&name, StateOperation::Summarize, &request)
                 .await?;
-            // Take the leader epoch from the summary. The full state from another broker does not include it.
+            // Take the leader epoch from the summary. The full state from another broker does not
+            // include it.
             let leader_epoch = states
                 .first()
                 .map(|state| state.leader_epoch)
                 .unwrap_or_default();
             // The summary has no ranges. Read them only if records after the start offset are done.
             if states.iter().any(|state| state.done > 0) {
-                // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+                // An open without a leader epoch only reads the state, and does not fence the
+                // queue's leader.
                 states = self
                     .call_coordinator_with_retries(&name, StateOperation::Open, &request)
                     .await?;
             }
 
             let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
-            // After a truncation of the log, only the partition's leader can tell which offsets now belong to new records. It does so when it opens the queue.
+            // After a truncation of the log, only the partition's leader can tell which offsets now
+            // belong to new records. It does so when it opens the queue.
             let image = self.node.image();
             let metadata = image
                 .topic_by_id(queue.topic)
@@ -108,7 +118,9 @@ impl Queues {
         Ok(done_in_all)
     }
 
-    /// Counts the undelivered messages that an AMQP queue loses when the log start offset of its partition moves. Runs as long as the broker does. It opens the queue for that, because the queue may have no consumer.
+    /// Counts the undelivered messages that an AMQP queue loses when the log start offset of its
+    /// partition moves. Runs as long as the broker does. It opens the queue for that, because the
+    /// queue may have no consumer.
     pub(super) async fn watch_trimmed_partitions(self: Arc<Queues>) {
         loop {
             let partitions = self.delays.drops.take_trimmed_partitions().await;
@@ -132,7 +144,9 @@ impl Queues {
         }
     }
 
-    /// Opens all priority levels of a partition's AMQP queue, and counts the undelivered records below the log start offset as dropped. `None` if there is no such queue, or it cannot be opened.
+    /// Opens all priority levels of a partition's AMQP queue, and counts the undelivered records
+    /// below the log start offset as dropped. `None` if there is no such queue, or it cannot be
+    /// opened.
     async fn count_trimmed_records(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
         let queue = self
             .node
@@ -150,7 +164,8 @@ impl Queues {
     }
 }
 
-/// The offsets that are in both sequences of ranges. Each sequence is sorted, and its ranges do not overlap.
+/// The offsets that are in both sequences of ranges. Each sequence is sorted, and its ranges do not
+/// overlap.
 fn intersect(
     ranges: &[Range<Offset>],
     others: impl Iterator<Item = Range<Offset>>,

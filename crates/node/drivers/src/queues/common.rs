@@ -13,8 +13,8 @@ use uuid::Uuid;
 use crate::drops::ConsumerKind;
 use crate::requests::PartitionOffsets;
 
-/// How often a subscription stores new leases, and checks for a reset that its node was not told of. It ends after `IDLE_SWEEPS_MAX`
-/// such periods without a request.
+/// How often a subscription stores new leases, and checks for a reset that its node was not told
+/// of. It ends after `IDLE_SWEEPS_MAX` such periods without a request.
 pub(super) const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
 
@@ -49,7 +49,8 @@ pub(super) struct DeletedTopic {
     pub(super) backlogs: BTreeMap<(Arc<str>, i32), i64>,
 }
 
-/// The kind of consumer that the queue `name` serves, for the counts of dropped messages. The queue must not be one of AMQP.
+/// The kind of consumer that the queue `name` serves, for the counts of dropped messages. The queue
+/// must not be one of AMQP.
 pub(super) fn consumer_kind_of(name: &str) -> ConsumerKind {
     // Only the name of a shared subscription's queue contains a start offset then.
     if anchored::start_offset_of(name).is_some() {

@@ -1,4 +1,5 @@
-//! One consumer of a group: the queues that it reads on this broker, and how it settles their records.
+//! One consumer of a group: the queues that it reads on this broker, and how it settles their
+//! records.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -41,7 +42,8 @@ struct QueueSlot {
     /// False if the consumer only settles what it still holds.
     is_subscribed: bool,
     queue: Option<Arc<LeaderQueue>>,
-    /// The consumer reads only once this version is stored, because the queue may have been reset before the consumer came.
+    /// The consumer reads only once this version is stored, because the queue may have been reset
+    /// before the consumer came.
     required_version: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
@@ -73,7 +75,8 @@ type OpenOutcome = Result<Option<Arc<LeaderQueue>>, PartitionError>;
 pub(super) type OpenedQueue = (QueueId, OpenOutcome);
 
 impl QueueConsumer {
-    /// Creates a consumer that reads no queue (share partition) yet. No other consumer of the group may have its name.
+    /// Creates a consumer that reads no queue (share partition) yet. No other consumer of the group
+    /// may have its name.
     #[must_use]
     pub fn new(driver: Arc<Queues>, group: Arc<str>, name: ConsumerId) -> QueueConsumer {
         QueueConsumer {
@@ -93,7 +96,8 @@ impl QueueConsumer {
         &self.group
     }
 
-    /// Adds a queue (a share partition) to those that the consumer reads. The next fetch opens it. Fails if the broker's limit on subscriptions is reached.
+    /// Adds a queue (a share partition) to those that the consumer reads. The next fetch opens it.
+    /// Fails if the broker's limit on subscriptions is reached.
     pub fn subscribe(&self, id: QueueId) -> Result<(), TooManyQueues> {
         match self.slots.lock().entry(id) {
             Entry::Occupied(slot) => slot.into_mut().is_subscribed = true,
@@ -111,7 +115,9 @@ impl QueueConsumer {
         Ok(())
     }
 
-    /// Stops reading the queues (share partitions) that `is_selected` accepts. The consumer keeps the records that it has acquired, so an open queue stays in its list for their acknowledgements.
+    /// Stops reading the queues (share partitions) that `is_selected` accepts. The consumer keeps
+    /// the records that it has acquired, so an open queue stays in its list for their
+    /// acknowledgements.
     pub fn unsubscribe(&self, is_selected: impl Fn(&QueueId) -> bool) {
         self.slots.lock().retain(|id, slot| {
             if is_selected(id) {
@@ -133,7 +139,8 @@ impl QueueConsumer {
         sequence
     }
 
-    /// Releases all records that the consumer has acquired, and leaves all its queues (share partitions).
+    /// Releases all records that the consumer has acquired, and leaves all its queues (share
+    /// partitions).
     pub fn close(&self) {
         // Ends a fetch that is waiting.
         self.begin_fetch();
@@ -148,7 +155,8 @@ impl QueueConsumer {
         }
     }
 
-    /// Applies acknowledgements to a queue at once. The future waits until they are stored, and may be dropped.
+    /// Applies acknowledgements to a queue at once. The future waits until they are stored, and may
+    /// be dropped.
     pub fn acknowledge(
         &self,
         id: QueueId,
@@ -162,7 +170,9 @@ impl QueueConsumer {
         self.driver.queue_config(&self.group, self.style)
     }
 
-    /// Applies a consumer's acknowledgements to the in-memory state of a queue (a share partition). Returns the queue, and the version of its state that has to be stored before they are confirmed.
+    /// Applies a consumer's acknowledgements to the in-memory state of a queue (a share partition).
+    /// Returns the queue, and the version of its state that has to be stored before they are
+    /// confirmed.
     fn apply_acknowledgements(
         &self,
         id: QueueId,
@@ -237,9 +247,11 @@ impl QueueConsumer {
         }
     }
 
-    /// Adds this consumer to a queue (a share partition), which opens the queue if necessary. `slot` is the consumer's entry for it.
+    /// Adds this consumer to a queue (a share partition), which opens the queue if necessary.
+    /// `slot` is the consumer's entry for it.
     ///
-    /// The queue's stored state may have been reset, which only a write to its coordinator reveals. So this forces one write, and returns `None` until that is stored.
+    /// The queue's stored state may have been reset, which only a write to its coordinator reveals.
+    /// So this forces one write, and returns `None` until that is stored.
     fn open_queue(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
         self.leave_if_closed(slot);
         let partition = self.leader_partition(id)?;
@@ -261,7 +273,8 @@ impl QueueConsumer {
         }
     }
 
-    /// The partition of a queue. Fails unless this broker leads it and is in contact with the quorum.
+    /// The partition of a queue. Fails unless this broker leads it and is in contact with the
+    /// quorum.
     fn leader_partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
         // Another leader may be delivering the same records.
         if self.driver.node.is_cut_off_from_quorum() {
@@ -275,9 +288,11 @@ impl QueueConsumer {
 }
 
 impl Queues {
-    /// Waits until an acknowledgement is durable. `applied` has the queue (share partition) that it has changed, and the version of that queue's state that has to be stored.
+    /// Waits until an acknowledgement is durable. `applied` has the queue (share partition) that it
+    /// has changed, and the version of that queue's state that has to be stored.
     ///
-    /// Fails with `NotLeader` if the queue is closed first, and after the write timeout, which starts with this call.
+    /// Fails with `NotLeader` if the queue is closed first, and after the write timeout, which
+    /// starts with this call.
     pub(super) fn await_stored(
         &self,
         applied: Result<(Arc<LeaderQueue>, u64), SettleError>,

@@ -1,6 +1,8 @@
 //! Writes the records that a group no longer tries to deliver to its dead-letter topic (KIP-1191).
 //!
-//! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it done. After a failure at any step, this leader or the next one tries again. The dead-letter topic's leader leaves out duplicates.
+//! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and
+//! only then is it done. After a failure at any step, this leader or the next one tries again. The
+//! dead-letter topic's leader leaves out duplicates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +45,8 @@ impl Queues {
 }
 
 impl QueueGroup {
-    /// Writes dead letters whenever a queue (share partition) of the group has records that it has given up on, as long as the group's task runs.
+    /// Writes dead letters whenever a queue (share partition) of the group has records that it has
+    /// given up on, as long as the group's task runs.
     pub(super) async fn run_dead_letter_loop(&self, driver: &Queues) {
         let mut backoff = Backoff::default();
         loop {
@@ -72,7 +75,8 @@ impl QueueGroup {
             // Operators see only a failure that lasts longer than a change of leader.
             *self.dead_letter_error.lock() = failure.clone().filter(|_| backoff.is_persistent());
             if !has_written && failure.is_none() {
-                // Let the store loop close queues that stayed open for their dead records, because they may be led elsewhere by now.
+                // Let the store loop close queues that stayed open for their dead records, because
+                // they may be led elsewhere by now.
                 self.signals.store.notify_one();
                 self.signals.dead_letters.notified().await;
             }
@@ -85,9 +89,11 @@ impl QueueGroup {
         }
     }
 
-    /// Writes one batch to the group's dead-letter topic, for as many records of `dead_ranges` as fit, and marks those records as done in their queue (share partition).
+    /// Writes one batch to the group's dead-letter topic, for as many records of `dead_ranges` as
+    /// fit, and marks those records as done in their queue (share partition).
     ///
-    /// A share group without a dead-letter topic discards them instead. A group whose consumers take leases, as in RocketMQ, falls back to a default topic.
+    /// A share group without a dead-letter topic discards them instead. A group whose consumers
+    /// take leases, as in RocketMQ, falls back to a default topic.
     async fn write_dead_letter_batch(
         &self,
         driver: &Queues,
@@ -136,10 +142,13 @@ impl QueueGroup {
                 .replicas
                 .dead_letter_end_offset(&topic, partition)
                 .await?;
-            // If this attempt fails with an unknown outcome, the next looks for its duplicates from this end offset on.
+            // If this attempt fails with an unknown outcome, the next looks for its duplicates from
+            // this end offset on.
             target = Some((topic, partition, DuplicateSearch::Since(end)));
         }
-        // Forces a write of the queue's state, which proves that this broker is still its leader. That comes after the end offset was found, so the dead letters of a later leader follow that offset.
+        // Forces a write of the queue's state, which proves that this broker is still its leader.
+        // That comes after the end offset was found, so the dead letters of a later leader follow
+        // that offset.
         if !queue.await_stored(queue.force_write()).await {
             return Ok(());
         }
@@ -193,7 +202,9 @@ impl QueueGroup {
                 for range in &dead_ranges {
                     machine.mark_dead_lettered(&range.offsets);
                 }
-                // After a successful write, the next one need not look for duplicates. The exception is records that already waited when this leader took over. An earlier leader may have written any of those, so keep looking until none is left.
+                // After a successful write, the next one need not look for duplicates. The
+                // exception is records that already waited when this leader took over. An earlier
+                // leader may have written any of those, so keep looking until none is left.
                 let is_drained = machine.dead_ranges().next().is_none();
                 queue
                     .possible_dead_letters
@@ -205,7 +216,9 @@ impl QueueGroup {
     }
 }
 
-/// Fills a batch with the dead letters that `builder` asks for. Each has a copy of its record if there is a `source` partition that still has it, and otherwise only a reference. `downloads` caches reads from tiered storage.
+/// Fills a batch with the dead letters that `builder` asks for. Each has a copy of its record if
+/// there is a `source` partition that still has it, and otherwise only a reference. `downloads`
+/// caches reads from tiered storage.
 ///
 /// Returns the batch, and the ranges of records that it covers.
 fn build_dead_letter_batch(
@@ -237,9 +250,11 @@ fn build_dead_letter_batch(
             Err(PartitionReadError::OutOfRange { start, .. }) if offset < start => {
                 builder.add_reference();
             }
-            // Does not wait for tiered storage once the batch has something. The next batch has the rest.
+            // Does not wait for tiered storage once the batch has something. The next batch has the
+            // rest.
             Err(PartitionReadError::Downloading(_)) if Some(offset) != first_offset => break,
-            // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
+            // A new leader may not serve the offset yet. Then there is no batch, which is a
+            // failure.
             fetched => {
                 let records = fetched?
                     .slice

@@ -1,7 +1,8 @@
 //! Counts the records that waited in the queues of a deleted topic.
 //!
-//! The leader of a partition knows where its log ended, and how far its open queues had got. For all other queues it asks the shards of
-//! `__share_group_state`, which retain the state of a deleted topic for some minutes.
+//! The leader of a partition knows where its log ended, and how far its open queues had got. For
+//! all other queues it asks the shards of `__share_group_state`, which retain the state of a
+//! deleted topic for some minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use crate::drops::{ConsumerKind, DropReason};
 use crate::requests::{CountStoredBacklogs, NODE_TIMEOUT, PartitionOffsets};
 
 impl Queues {
-    /// Remembers the offset ranges of a deleted topic and the backlog of its open queues (share partitions), before its files go. A background task later reports the undelivered messages as dropped.
+    /// Remembers the offset ranges of a deleted topic and the backlog of its open queues (share
+    /// partitions), before its files go. A background task later reports the undelivered messages
+    /// as dropped.
     pub(crate) fn record_deleted_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
         let leader_partitions = topic
@@ -59,7 +62,8 @@ impl Queues {
                 let count_backlog = |machine: &SharePartition| {
                     let in_flight = machine.count_in_flight(offsets.start);
                     let unread = (offsets.end - machine.end_offset().max(offsets.start)).max(0);
-                    // A keyed queue takes only the records of one key, so most of the unread ones are not its own.
+                    // A keyed queue takes only the records of one key, so most of the unread ones
+                    // are not its own.
                     let is_keyed = keyed::key_of(&group.id).is_some();
                     in_flight.ready
                         + in_flight.acquired
@@ -82,7 +86,9 @@ impl Queues {
         });
     }
 
-    /// Counts the unfinished records of a deleted topic's queues (share partitions), from the state that this node's share coordinator stores. `log_ranges` has the offsets that the partitions had. Returns each queue's name, partition and count.
+    /// Counts the unfinished records of a deleted topic's queues (share partitions), from the state
+    /// that this node's share coordinator stores. `log_ranges` has the offsets that the partitions
+    /// had. Returns each queue's name, partition and count.
     pub(crate) fn stored_backlogs(
         &self,
         topic: TopicId,
@@ -94,7 +100,8 @@ impl Queues {
                 let queues = machine.backlogs(topic.0.into_bytes(), |index| {
                     log_range_of(log_ranges, index)
                 });
-                // A group may have a queue for each record key. Those without a backlog are left out.
+                // A group may have a queue for each record key. Those without a backlog are left
+                // out.
                 let reported =
                     queues.filter(|&(name, _, count)| count > 0 || keyed::key_of(name).is_none());
                 backlogs.extend(
@@ -105,7 +112,8 @@ impl Queues {
         backlogs
     }
 
-    /// Reports the undelivered messages of each deleted topic as dropped, as long as the broker runs.
+    /// Reports the undelivered messages of each deleted topic as dropped, as long as the broker
+    /// runs.
     pub(super) async fn run_deletion_reports(self: Arc<Queues>) {
         // Only the metadata from before a deletion tells whether the topic had an AMQP queue.
         let mut applied = self.node.applied_version.subscribe();
@@ -126,7 +134,9 @@ impl Queues {
         }
     }
 
-    /// Reports the records of a deleted topic that its queues had not finished as dropped. `deleted` has the counts of the queues that were open here, and the share coordinators are asked for the others. `amqp_queue` is the AMQP queue that the topic had, if any.
+    /// Reports the records of a deleted topic that its queues had not finished as dropped.
+    /// `deleted` has the counts of the queues that were open here, and the share coordinators are
+    /// asked for the others. `amqp_queue` is the AMQP queue that the topic had, if any.
     async fn report_deleted_topic(
         self: Arc<Queues>,
         mut deleted: DeletedTopic,
@@ -171,13 +181,15 @@ impl Queues {
             );
         };
 
-        // An exclusive queue (it has an owner) or an auto-delete one that was consumed. Its topic ends with it.
+        // An exclusive queue (it has an owner) or an auto-delete one that was consumed. Its topic
+        // ends with it.
         let is_temporary = amqp_queue.as_deref().is_some_and(|amqp_queue| {
             amqp_queue.owns_topic
                 && (amqp_queue.declaration.owner.is_some() || amqp_queue.was_consumed)
         });
         for &(partition, start, end) in &deleted.log_ranges {
-            // An AMQP queue has one progress for each priority level. Each covers all offsets, so the largest count is reported. A level that was never opened has finished nothing.
+            // An AMQP queue has one progress for each priority level. Each covers all offsets, so
+            // the largest count is reported. A level that was never opened has finished nothing.
             let level_names = amqp_queue.iter().flat_map(|queue| progress_names(queue));
             let counts = level_names.map(|name| {
                 deleted
@@ -205,8 +217,8 @@ impl Queues {
     }
 }
 
-/// Records the messages that ended with an exclusive or auto-delete queue. Its client asked for that, so they cause no warning and no
-/// alert.
+/// Records the messages that ended with an exclusive or auto-delete queue. Its client asked for
+/// that, so they cause no warning and no alert.
 fn record_temporary_queue_drop(topic: &str, message_count: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
     let details = activity::drops::DropDetails {

@@ -1,4 +1,5 @@
-//! Lends a queue to a caller that delivers by itself. The driver still loads the queue, stores it and fences it.
+//! Lends a queue to a caller that delivers by itself. The driver still loads the queue, stores it
+//! and fences it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use super::consumer::QueueConsumer;
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
 
-/// A queue (share partition) whose caller delivers the records itself, as AMQP does. It stays open until this is dropped. The caller has to release the records that it holds before that.
+/// A queue (share partition) whose caller delivers the records itself, as AMQP does. It stays open
+/// until this is dropped. The caller has to release the records that it holds before that.
 #[derive(Debug)]
 pub struct DirectQueue {
     consumer: QueueConsumer,
@@ -23,7 +25,9 @@ pub struct DirectQueue {
 }
 
 impl DirectQueue {
-    /// Opens a queue (a share partition) for a caller that delivers its records itself, as AMQP does. Waits until its state is loaded. `name` has to encode the offset at which a new queue starts, as `anchored::queue_name` does.
+    /// Opens a queue (a share partition) for a caller that delivers its records itself, as AMQP
+    /// does. Waits until its state is loaded. `name` has to encode the offset at which a new queue
+    /// starts, as `anchored::queue_name` does.
     ///
     /// Fails with `NotLeader` if this node does not lead the partition, or has too many queues.
     #[env::boxed]
@@ -60,19 +64,23 @@ impl DirectQueue {
         self.queue.is_current() && !self.consumer.driver.node.is_cut_off_from_quorum()
     }
 
-    /// Calls `change` with the queue's state machine, and returns its result. Changes are stored soon.
+    /// Calls `change` with the queue's state machine, and returns its result. Changes are stored
+    /// soon.
     pub fn update<T: Default>(&self, change: impl FnOnce(&mut SharePartition) -> T) -> T {
         self.queue
             .update_machine(&self.config, change)
             .unwrap_or_default()
     }
 
-    /// Skips offsets at which the log has no record, and counts those that were deleted as dropped. For a caller inside [`DirectQueue::update`].
+    /// Skips offsets at which the log has no record, and counts those that were deleted as dropped.
+    /// For a caller inside [`DirectQueue::update`].
     pub fn skip_missing(&self, machine: &mut SharePartition, offsets: Range<Offset>) {
         self.queue.skip_missing(machine, offsets);
     }
 
-    /// Skips the offsets below the log start offset in all priority levels of one AMQP queue, and counts the unfinished ones as dropped. Each level covers all offsets, so only the largest count is reported.
+    /// Skips the offsets below the log start offset in all priority levels of one AMQP queue, and
+    /// counts the unfinished ones as dropped. Each level covers all offsets, so only the largest
+    /// count is reported.
     pub fn skip_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
         let mut reported_count = 0;
         for level in levels {

@@ -10,11 +10,13 @@ use super::leader_queue::LeaderQueue;
 use super::table::Queues;
 use crate::drops::{ConsumerKind, DropReason};
 
-/// The shortest time between two log lines about a queue's drops by compaction or by its delivery limit.
+/// The shortest time between two log lines about a queue's drops by compaction or by its delivery
+/// limit.
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl QueueGroup {
-    /// Reports the records that a queue (share partition) has dropped without delivering them since the last call: in the metrics, and in the log.
+    /// Reports the records that a queue (share partition) has dropped without delivering them since
+    /// the last call: in the metrics, and in the log.
     pub(super) fn report_drops(&self, driver: &Queues, queue: &LeaderQueue) {
         let now = driver.node.env.clock.monotonic();
         let mut drop_counts = queue.drop_counts.lock();

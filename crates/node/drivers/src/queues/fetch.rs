@@ -1,6 +1,7 @@
 //! Acquires records for a consumer, and waits if there are none.
 //!
-//! Invariant: a response has the batch of every record that it acquired. Clients treat an acquired offset without a record as a gap, and acknowledge it unseen.
+//! Invariant: a response has the batch of every record that it acquired. Clients treat an acquired
+//! offset without a record as a gap, and acknowledge it unseen.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,8 @@ use config::QueueSettings;
 use replicas::error::PartitionReadError;
 use replicas::read::{Isolation, read_for_consumer, read_with_download, wait_for_records};
 
-/// The most scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker thread.
+/// The most scans of one queue in one pass. Retries may be scattered over the log, and other
+/// connections need the worker thread.
 const SCANS_MAX: usize = 32;
 
 /// What a consumer asks for.
@@ -69,9 +71,11 @@ pub(super) fn isolation_of(settings: &QueueSettings) -> Isolation {
 }
 
 impl QueueConsumer {
-    /// Serves a ShareFetch: acquires records from the consumer's queues (share partitions), and waits up to `limits.wait_max` for enough of them.
+    /// Serves a ShareFetch: acquires records from the consumer's queues (share partitions), and
+    /// waits up to `limits.wait_max` for enough of them.
     ///
-    /// A newer fetch ends this one with an empty result. If the future is dropped, the locks of its records expire.
+    /// A newer fetch ends this one with an empty result. If the future is dropped, the locks of its
+    /// records expire.
     pub async fn fetch(&self, limits: FetchLimits) -> FetchResults {
         let driver = &self.driver;
         let sequence = self.begin_fetch();
@@ -102,7 +106,8 @@ impl QueueConsumer {
             }
 
             let mut fetched = attempt.acquire_from_all(queues).await;
-            // A read that waits for a download from tiered storage is no failure. The download ends the wait below.
+            // A read that waits for a download from tiered storage is no failure. The download ends
+            // the wait below.
             let downloading: Vec<_> = fetched
                 .extract_if(.., |(_, outcome)| {
                     outcome
@@ -151,7 +156,9 @@ fn ready_queues(queues: &[OpenedQueue]) -> impl Iterator<Item = &Arc<LeaderQueue
 }
 
 impl FetchAttempt<'_> {
-    /// Whether the queues (share partitions) together have at least the fetch's minimum of bytes to deliver. Never waits for the disk: a read that fails, for example because its data is not in memory, counts as enough.
+    /// Whether the queues (share partitions) together have at least the fetch's minimum of bytes to
+    /// deliver. Never waits for the disk: a read that fails, for example because its data is not in
+    /// memory, counts as enough.
     fn has_min_bytes(&self, queues: &[OpenedQueue]) -> bool {
         let bytes_min = self.limits.bytes_min.min(self.limits.bytes_max);
         let available_bytes = |queue: &Arc<LeaderQueue>| {
@@ -181,7 +188,8 @@ impl FetchAttempt<'_> {
         })?
     }
 
-    /// Acquires records from each queue (share partition) in turn, until the fetch's limits are reached. Returns the queues that had records or failed.
+    /// Acquires records from each queue (share partition) in turn, until the fetch's limits are
+    /// reached. Returns the queues that had records or failed.
     async fn acquire_from_all(&mut self, queues: Vec<OpenedQueue>) -> FetchResults {
         let mut fetched = FetchResults::new();
         for (id, queue_result) in queues {
@@ -202,7 +210,9 @@ impl FetchAttempt<'_> {
         fetched
     }
 
-    /// Acquires records of one queue (share partition) for the consumer, until the fetch's limits are reached or the queue has no more. It reads the log at most `SCANS_MAX` times, because other connections need the worker thread.
+    /// Acquires records of one queue (share partition) for the consumer, until the fetch's limits
+    /// are reached or the queue has no more. It reads the log at most `SCANS_MAX` times, because
+    /// other connections need the worker thread.
     async fn acquire_from_queue(
         &mut self,
         queue: &LeaderQueue,
@@ -216,7 +226,8 @@ impl FetchAttempt<'_> {
                 return Ok(());
             };
             let batches = match self.scan_batches(&queue.partition, from).await {
-                // The records were deleted. An empty batch at the log start makes the queue skip them.
+                // The records were deleted. An empty batch at the log start makes the queue skip
+                // them.
                 Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
                     vec![ScannedBatch {
                         offsets: start..start,
@@ -255,7 +266,8 @@ impl FetchAttempt<'_> {
         Ok(())
     }
 
-    /// Finds the batches from an offset on, within what is left of the fetch's limits. If they are not in memory, repeats that on a thread that may wait for the disk.
+    /// Finds the batches from an offset on, within what is left of the fetch's limits. If they are
+    /// not in memory, repeats that on a thread that may wait for the disk.
     async fn scan_batches(
         &self,
         partition: &Arc<Partition>,
@@ -277,7 +289,8 @@ impl FetchAttempt<'_> {
             Err(PartitionReadError::NotInMemory) => {
                 let downloads = replicas.downloads.clone();
                 let partition = partition.clone();
-                // Does not wait for a download from tiered storage, because the locks of the records already in this response would expire meanwhile.
+                // Does not wait for a download from tiered storage, because the locks of the
+                // records already in this response would expire meanwhile.
                 read_with_download(&replicas.cold_reads, Duration::ZERO, move || {
                     scan.run(&downloads, &partition, DiskWait::Allowed)
                 })
@@ -287,9 +300,12 @@ impl FetchAttempt<'_> {
         }
     }
 
-    /// Acquires the available records of `batches`, and adds the batches that have any to the response. `offset` is where the read of the log began. `machine` is the delivery state of `queue` (a share partition).
+    /// Acquires the available records of `batches`, and adds the batches that have any to the
+    /// response. `offset` is where the read of the log began. `machine` is the delivery state of
+    /// `queue` (a share partition).
     ///
-    /// Also skips what cannot be delivered, and counts the records that compaction has removed as dropped.
+    /// Also skips what cannot be delivered, and counts the records that compaction has removed as
+    /// dropped.
     fn acquire_batches(
         &mut self,
         queue: &LeaderQueue,
@@ -329,7 +345,8 @@ impl FetchAttempt<'_> {
                 }
             };
 
-            // Count the records that compaction has removed from a batch once, when the queue first passes the batch.
+            // Count the records that compaction has removed from a batch once, when the queue first
+            // passes the batch.
             let is_first_pass = is_new && machine.end_offset() >= offset;
             if missing_records > 0 && is_first_pass && queue.partition.config().cleanup.compact {
                 queue.drop_counts.lock().compacted += missing_records;

@@ -44,7 +44,8 @@ impl Backoff {
         self.failures >= FAILURES_UNTIL_WARNING
     }
 
-    /// Takes the outcome of an attempt to do `action`. After a failure, sleeps with exponential backoff, and warns if failures go on. A success (`None`) resets the count.
+    /// Takes the outcome of an attempt to do `action`. After a failure, sleeps with exponential
+    /// backoff, and warns if failures go on. A success (`None`) resets the count.
     pub(super) async fn after_attempt(
         &mut self,
         group: &str,
@@ -70,7 +71,8 @@ impl Backoff {
 }
 
 impl QueueGroup {
-    /// How the group's consumers take records. If some use batches and some leases, leases win, because they never discard a record.
+    /// How the group's consumers take records. If some use batches and some leases, leases win,
+    /// because they never discard a record.
     pub(super) fn consumer_style(&self) -> ConsumerStyle {
         if self.is_amqp_queue {
             ConsumerStyle::Direct
@@ -91,7 +93,8 @@ impl QueueGroup {
             .collect()
     }
 
-    /// Closes some of the group's queues (share partitions), and wakes its task, which removes them. Their consumers open them anew.
+    /// Closes some of the group's queues (share partitions), and wakes its task, which removes
+    /// them. Their consumers open them anew.
     pub(super) fn close_queues(&self, ids: &BTreeSet<QueueId>) {
         for queue in &self.current_queues() {
             if ids.contains(&queue.id) {

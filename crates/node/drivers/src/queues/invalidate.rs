@@ -1,6 +1,8 @@
-//! Drops a group's queues from the memory of all nodes, once their stored state was reset or deleted.
+//! Drops a group's queues from the memory of all nodes, once their stored state was reset or
+//! deleted.
 //!
-//! The leader of a partition delivers from memory. Without a notification, it would notice only when its next write is rejected. A leader that cannot be reached still finds out that way.
+//! The leader of a partition delivers from memory. Without a notification, it would notice only
+//! when its next write is rejected. A leader that cannot be reached still finds out that way.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +15,9 @@ use crate::groups::GroupError;
 use crate::requests::{InvalidateQueues, NODE_TIMEOUT};
 
 impl Queues {
-    /// Resets or deletes the stored state of a group's queues (share partitions), and then tells all live nodes to drop them from memory. It tells them after a failure too, because the change may still have been stored.
+    /// Resets or deletes the stored state of a group's queues (share partitions), and then tells
+    /// all live nodes to drop them from memory. It tells them after a failure too, because the
+    /// change may still have been stored.
     pub(super) async fn overwrite_queue_state(
         &self,
         group: &str,
@@ -43,7 +47,8 @@ impl Queues {
         outcome
     }
 
-    /// Drops a group's queues (share partitions) from the memory of this node, because their stored state was reset or deleted. Their consumers open them anew.
+    /// Drops a group's queues (share partitions) from the memory of this node, because their stored
+    /// state was reset or deleted. Their consumers open them anew.
     ///
     /// A group can have a queue for each record key. With `includes_keyed`, this drops those too.
     pub(crate) fn invalidate_queues(&self, request: &InvalidateQueues) {

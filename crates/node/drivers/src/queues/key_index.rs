@@ -11,7 +11,8 @@ use replication::Partition;
 
 use super::leader_queue::LeaderQueue;
 
-/// The most offset spans in all indexes of a node, and the most keys that it remembers as finished. Each takes up to 150 bytes.
+/// The most offset spans in all indexes of a node, and the most keys that it remembers as finished.
+/// Each takes up to 150 bytes.
 pub(super) const INDEX_SPANS_MAX: usize = 1 << 20;
 pub(super) const FINISHED_KEYS_MAX: usize = 1 << 18;
 
@@ -20,7 +21,8 @@ pub(super) struct KeyIndexes(
     pub(super) Mutex<HashMap<(QueueId, LeaderEpoch), Arc<PartitionKeyIndex>>>,
 );
 
-/// Where the records of each key are in one partition, and how far the groups that read by key have come.
+/// Where the records of each key are in one partition, and how far the groups that read by key have
+/// come.
 #[derive(Debug)]
 pub(super) struct PartitionKeyIndex {
     pub(super) partition: Arc<Partition>,
@@ -60,7 +62,9 @@ impl KeyIndexes {
         }
     }
 
-    /// Returns the index of a partition's record keys for its current leader epoch, which it creates empty if necessary. Also returns the number of indexes on this node, which share one memory limit.
+    /// Returns the index of a partition's record keys for its current leader epoch, which it
+    /// creates empty if necessary. Also returns the number of indexes on this node, which share one
+    /// memory limit.
     pub(super) fn get_or_create(
         &self,
         partition: &Arc<Partition>,

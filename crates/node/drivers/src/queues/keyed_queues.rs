@@ -1,7 +1,8 @@
-//! Finds the keyed queues that have work, so that an idle key needs no open queue and reads nothing.
+//! Finds the keyed queues that have work, so that an idle key needs no open queue and reads
+//! nothing.
 //!
-//! The leader of a partition builds a [`KeyIndex`] when a group first reads by key, and drops it when none does.
-//! The requests of consumers keep it up to date. Nothing of it is stored.
+//! The leader of a partition builds a [`KeyIndex`] when a group first reads by key, and drops it
+//! when none does. The requests of consumers keep it up to date. Nothing of it is stored.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,9 +22,12 @@ use replicas::error::PartitionReadError;
 use replicas::read::Isolation;
 
 impl Queues {
-    /// Finds the `keys` for which a group may have unfinished records in a partition. Such a group has one queue for each record key, as for RocketMQ's lite topics. Returns the names of those queues, the one with the oldest record first.
+    /// Finds the `keys` for which a group may have unfinished records in a partition. Such a group
+    /// has one queue for each record key, as for RocketMQ's lite topics. Returns the names of those
+    /// queues, the one with the oldest record first.
     ///
-    /// The first call reads the whole partition. It may be cancelled, and the next one goes on from there.
+    /// The first call reads the whole partition. It may be cancelled, and the next one goes on from
+    /// there.
     pub async fn keyed_queues_with_backlog(
         &self,
         group: &Arc<str>,
@@ -33,7 +37,8 @@ impl Queues {
         let (index, index_count) = self.update_key_index(group, partition).await?;
         let mut groups = index.groups.lock();
         let key_index = index.keys.lock();
-        // All indexes and their groups share the limit on this cache. It has, for each key, the offset below which the group has finished.
+        // All indexes and their groups share the limit on this cache. It has, for each key, the
+        // offset below which the group has finished.
         let finished_max = FINISHED_KEYS_MAX / index_count / groups.len().max(1);
         let finished_keys = &mut groups.entry(group.clone()).or_default().finished_keys;
         if finished_keys.len() > finished_max {
@@ -64,7 +69,9 @@ impl Queues {
         Ok(unfinished.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// The offset of the first of the last `count` records with this key in a partition. It is the last stable offset if there are none. `group` is recorded as a user of the partition's key index, which keeps that index alive.
+    /// The offset of the first of the last `count` records with this key in a partition. It is the
+    /// last stable offset if there are none. `group` is recorded as a user of the partition's key
+    /// index, which keeps that index alive.
     #[env::boxed]
     pub async fn offset_of_last_records(
         &self,
@@ -102,7 +109,8 @@ impl Queues {
         Ok(last_offsets.front().copied().unwrap_or(end))
     }
 
-    /// Resets the queue in which a group reads the records of one key: sets its start offset, and forgets its progress. This node has to lead the partition.
+    /// Resets the queue in which a group reads the records of one key: sets its start offset, and
+    /// forgets its progress. This node has to lead the partition.
     #[env::boxed]
     pub async fn reset_keyed_queue(
         &self,
@@ -127,7 +135,8 @@ impl Queues {
         outcome
     }
 
-    /// Stores that a group reads a topic by key, with one queue for each record key. That is stored as the state of a marker queue with an empty key.
+    /// Stores that a group reads a topic by key, with one queue for each record key. That is stored
+    /// as the state of a marker queue with an empty key.
     pub async fn mark_keyed(&self, group: &str, topic: TopicId) -> Result<(), GroupError> {
         self.reset_start_offset(
             &keyed::queue_name(group, ""),
@@ -137,7 +146,8 @@ impl Queues {
         .await
     }
 
-    /// Whether a group reads a topic by key, with one queue for each record key. That is stored as the state of a marker queue with an empty key.
+    /// Whether a group reads a topic by key, with one queue for each record key. That is stored as
+    /// the state of a marker queue with an empty key.
     pub async fn is_keyed(&self, group: &str, topic: TopicId) -> Result<bool, GroupError> {
         let marker_name = keyed::queue_name(group, "");
         let request = [QueueState::empty(queue_of_first_partition(topic))];
@@ -147,9 +157,11 @@ impl Queues {
         Ok(states.iter().any(|state| state.start.is_some()))
     }
 
-    /// Periodically cleans up after groups that read by record key, as long as the broker runs. Drops the key indexes that no group has used for a while.
+    /// Periodically cleans up after groups that read by record key, as long as the broker runs.
+    /// Drops the key indexes that no group has used for a while.
     ///
-    /// If a log start offset has moved, stores it in the group's marker queue (the one with an empty key). The coordinator then drops the state of keys whose records are deleted.
+    /// If a log start offset has moved, stores it in the group's marker queue (the one with an
+    /// empty key). The coordinator then drops the state of keys whose records are deleted.
     pub(super) async fn sweep_indexes(&self) {
         loop {
             env::clock::sleep(SWEEP_PERIOD).await;
@@ -179,7 +191,9 @@ impl Queues {
         }
     }
 
-    /// Brings a partition's index of record keys up to its high watermark by reading the log, and records that `group` uses it. Returns the index, and how many indexes share the node's memory limit.
+    /// Brings a partition's index of record keys up to its high watermark by reading the log, and
+    /// records that `group` uses it. Returns the index, and how many indexes share the node's
+    /// memory limit.
     async fn update_key_index(
         &self,
         group: &Arc<str>,
@@ -213,7 +227,8 @@ impl Queues {
             tokio::task::coop::consume_budget().await;
         }
 
-        // Other indexes may have been created since this one last grew, which lowers its part of the limit.
+        // Other indexes may have been created since this one last grew, which lowers its part of
+        // the limit.
         index.keys.lock().shrink_to(INDEX_SPANS_MAX / index_count);
         drop(update_guard);
         Ok((index, index_count))

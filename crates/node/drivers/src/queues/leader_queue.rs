@@ -1,7 +1,8 @@
 //! One queue at the leader of its partition, for one leader epoch.
 //!
-//! It is loading, then running, then closed. Every change goes through [`LeaderQueue::update_machine`], which wakes each task
-//! that has something to do afterwards. The lock is held for the state machine only.
+//! It is loading, then running, then closed. Every change goes through
+//! [`LeaderQueue::update_machine`], which wakes each task that has something to do afterwards. The
+//! lock is held for the state machine only.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub(super) struct GroupSignals {
     pub(super) dead_letters: Notify,
 }
 
-/// Counts the records that a queue has lost without delivering them, until its group's task reports them.
+/// Counts the records that a queue has lost without delivering them, until its group's task reports
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct DropCounts {
     /// Records that were below the start of the log.
@@ -51,15 +53,19 @@ pub(super) struct LeaderQueue {
     pub(super) id: QueueId,
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
-    /// Held while a consumer reads and acquires, so that the others do not read the same batches in vain.
+    /// Held while a consumer reads and acquires, so that the others do not read the same batches in
+    /// vain.
     pub(super) read_lock: tokio::sync::Mutex<CachedWindow>,
-    /// The epoch of the last unclean election of the partition that stores the queue's state, as it was when the queue was opened.
+    /// The epoch of the last unclean election of the partition that stores the queue's state, as it
+    /// was when the queue was opened.
     pub(super) state_election_epoch: LeaderEpoch,
-    /// The queue has only the records of one key, so most records of the partition belong to others.
+    /// The queue has only the records of one key, so most records of the partition belong to
+    /// others.
     is_keyed: bool,
     /// Locked after `state`.
     pub(super) drop_counts: Mutex<DropCounts>,
-    /// Set while an attempt with an unknown outcome may have written some of the dead letters. Locked after `state`.
+    /// Set while an attempt with an unknown outcome may have written some of the dead letters.
+    /// Locked after `state`.
     pub(super) possible_dead_letters: Mutex<Option<replicas::DuplicateSearch>>,
     state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
@@ -86,9 +92,11 @@ impl LeaderQueueState {
 }
 
 impl LeaderQueue {
-    /// Creates the queue `name` (a share partition) on a partition that this node leads. Its state is not loaded yet.
+    /// Creates the queue `name` (a share partition) on a partition that this node leads. Its state
+    /// is not loaded yet.
     ///
-    /// `state_election_epoch` is that of the last unclean election in the queue's partition of `__share_group_state`.
+    /// `state_election_epoch` is that of the last unclean election in the queue's partition of
+    /// `__share_group_state`.
     pub(super) fn new(
         id: QueueId,
         partition: Arc<Partition>,
@@ -121,10 +129,12 @@ impl LeaderQueue {
             && partition.leader_epoch() == self.epoch
     }
 
-    /// Installs the loaded state of the queue (share partition), and wakes the loops of its group's task. The first write stores the start offset, and nothing is delivered before that.
+    /// Installs the loaded state of the queue (share partition), and wakes the loops of its group's
+    /// task. The first write stores the start offset, and nothing is delivered before that.
     pub(super) fn finish_loading(&self, mut machine: SharePartition, state_epoch: i32) {
         machine.force_write();
-        // The previous leader may have written dead letters for the records that still wait for one.
+        // The previous leader may have written dead letters for the records that still wait for
+        // one.
         *self.possible_dead_letters.lock() = machine
             .dead_ranges()
             .next()
@@ -148,7 +158,9 @@ impl LeaderQueue {
         self.state.lock().consumers.push(consumer);
     }
 
-    /// Forces a write of the queue's state, and returns the version that it will store. The coordinator rejects that write if the queue was reset or deleted, or has another leader. So once the version is stored, the state in memory is known to be valid.
+    /// Forces a write of the queue's state, and returns the version that it will store. The
+    /// coordinator rejects that write if the queue was reset or deleted, or has another leader. So
+    /// once the version is stored, the state in memory is known to be valid.
     pub(super) fn force_write(&self) -> u64 {
         let mut state = self.state.lock();
         state.awaited_version = match &mut state.machine {
@@ -174,7 +186,8 @@ impl LeaderQueue {
         self.signals.store.notify_one();
     }
 
-    /// Whether closing the queue (share partition) would disturb nobody and lose nothing: it has no consumers, no unstored changes, no running timer, and no dead letter to write.
+    /// Whether closing the queue (share partition) would disturb nobody and lose nothing: it has no
+    /// consumers, no unstored changes, no running timer, and no dead letter to write.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         let has_no_work = |machine: &SharePartition| {
@@ -190,7 +203,9 @@ impl LeaderQueue {
         self.state.lock().machine.as_ref().map(read)
     }
 
-    /// Changes the state machine of the queue (share partition), and wakes each task for which the change brings work: the loops that store, write dead letters and run timers, and the consumers. Returns the result of `change`, or `None` while the queue is loading.
+    /// Changes the state machine of the queue (share partition), and wakes each task for which the
+    /// change brings work: the loops that store, write dead letters and run timers, and the
+    /// consumers. Returns the result of `change`, or `None` while the queue is loading.
     pub(super) fn update_machine<T>(
         &self,
         config: &QueueConfig,
@@ -225,15 +240,18 @@ impl LeaderQueue {
         Some(result)
     }
 
-    /// Skips offsets at which the log has nothing to deliver, in `machine`, the state of this queue (share partition). Counts those whose records were deleted or compacted away as dropped.
+    /// Skips offsets at which the log has nothing to deliver, in `machine`, the state of this queue
+    /// (share partition). Counts those whose records were deleted or compacted away as dropped.
     pub(super) fn skip_missing(&self, machine: &mut SharePartition, offsets: Range<Offset>) {
         if offsets.is_empty() {
             return;
         }
 
-        // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
+        // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to
+        // `cleaned_end`, and the rest.
         let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
-        // A queue for one key cannot tell whether the records that it never reached had that key, so it does not count them.
+        // A queue for one key cannot tell whether the records that it never reached had that key,
+        // so it does not count them.
         let counted_end = if self.is_keyed {
             clamp(machine.end_offset())
         } else {
@@ -272,7 +290,9 @@ impl LeaderQueue {
         }
     }
 
-    /// Takes the delivery state of the queue (share partition) that has changed since the last write to its coordinator. Also returns the version of the state that this write stores. `None` if there is nothing new, or the queue is loading.
+    /// Takes the delivery state of the queue (share partition) that has changed since the last
+    /// write to its coordinator. Also returns the version of the state that this write stores.
+    /// `None` if there is nothing new, or the queue is loading.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
         let state_epoch = state.state_epoch;
@@ -296,7 +316,8 @@ impl LeaderQueue {
         Some((changes, machine.version()))
     }
 
-    /// Records that the coordinator has stored a version of the queue's state, and wakes new consumers that wait for it. A closed queue stays closed.
+    /// Records that the coordinator has stored a version of the queue's state, and wakes new
+    /// consumers that wait for it. A closed queue stays closed.
     pub(super) fn set_stored_version(&self, version: u64) {
         let state = self.state.lock();
         let is_awaited = !self.has_stored(state.awaited_version);
@@ -312,7 +333,8 @@ impl LeaderQueue {
         *self.stored_version.borrow() >= Some(version)
     }
 
-    /// Waits until the coordinator has stored a version of the queue's state, and asks for that write at once. Returns false if the queue is closed instead.
+    /// Waits until the coordinator has stored a version of the queue's state, and asks for that
+    /// write at once. Returns false if the queue is closed instead.
     pub(super) async fn await_stored(&self, version: u64) -> bool {
         let mut receiver = self.stored_version.subscribe();
         if !self.has_stored(version) {

@@ -1,7 +1,9 @@
-//! Leases single records to consumers that have no session. A consumer settles a record with its lease's token.
+//! Leases single records to consumers that have no session. A consumer settles a record with its
+//! lease's token.
 //!
-//! All such consumers of one group and topic share a [`LeaseSubscription`], which keeps the queues open between their
-//! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.
+//! All such consumers of one group and topic share a [`LeaseSubscription`], which keeps the queues
+//! open between their requests. Unlike a fetch, a lease looks into each record, for filters and
+//! ordering keys.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -29,20 +31,24 @@ use replicas::entries::{Entry, RecordWindow};
 use replicas::error::{PartitionError, PartitionReadError};
 use replicas::read::{Isolation, wait_for_records};
 
-/// The most reads of one queue for one response. A filter may match nothing, and other connections need the worker thread.
+/// The most reads of one queue for one response. A filter may match nothing, and other connections
+/// need the worker thread.
 const READS_MAX: usize = 32;
-/// How long a lease waits for a download from tiered storage. A front end gives a leader two seconds for its response.
+/// How long a lease waits for a download from tiered storage. A front end gives a leader two
+/// seconds for its response.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
 /// A response takes no further record once it has this size.
 pub const LEASE_RESPONSE_BYTES: usize = 1 << 20;
 
-/// The size of the cache of unpacked records that all queues hold for their next responses. It is also limited to a quarter of the memory budget.
+/// The size of the cache of unpacked records that all queues hold for their next responses. It is
+/// also limited to a quarter of the memory budget.
 const CACHE_BYTES: usize = 64 << 20;
 
 type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<LeaseSubscription>>;
 
-/// The subscriptions of this broker. Each counts at least once against the node's limit on queues of consumers.
+/// The subscriptions of this broker. Each counts at least once against the node's limit on queues
+/// of consumers.
 #[derive(Debug)]
 pub struct Leases {
     queues: Arc<Queues>,
@@ -65,7 +71,8 @@ pub struct LeaseSubscription {
 pub trait RecordSelector: Sync {
     /// Whether the group wants a record. Otherwise the record is done without a delivery.
     fn matches(&self, partition: i32, entry: &Entry) -> bool;
-    /// The hash of the record's ordering key. Records with the same one are delivered in order. `None` if it has no ordering key.
+    /// The hash of the record's ordering key. Records with the same one are delivered in order.
+    /// `None` if it has no ordering key.
     fn ordering_key(&self, entry: &Entry) -> Option<OrderingKeyHash>;
 }
 
@@ -102,7 +109,8 @@ struct LeaseBatch<'a> {
 }
 
 impl Leases {
-    /// Creates the table of subscriptions whose consumers lease single records, as in RocketMQ. Their cache of decoded records takes at most a quarter of the memory budget.
+    /// Creates the table of subscriptions whose consumers lease single records, as in RocketMQ.
+    /// Their cache of decoded records takes at most a quarter of the memory budget.
     pub(crate) fn new(queues: Arc<Queues>) -> Leases {
         let bytes =
             CACHE_BYTES.min(usize::try_from(queues.replicas.budget.total() / 4).unwrap_or(0));
@@ -113,7 +121,8 @@ impl Leases {
         }
     }
 
-    /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next deliveries. `None` if it is full.
+    /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next
+    /// deliveries. `None` if it is full.
     #[must_use]
     pub fn reserve_cache(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
         self.cache_permits
@@ -122,7 +131,9 @@ impl Leases {
             .ok()
     }
 
-    /// Returns the subscription through which all consumers of a group lease (lock) single records of a topic. Adds these partitions to it, and restarts its idle time. Creates it if necessary, but does not keep a new one without partitions.
+    /// Returns the subscription through which all consumers of a group lease (lock) single records
+    /// of a topic. Adds these partitions to it, and restarts its idle time. Creates it if
+    /// necessary, but does not keep a new one without partitions.
     pub fn subscribe(
         &self,
         group: &Arc<str>,
@@ -158,7 +169,8 @@ impl Leases {
         Ok(subscription)
     }
 
-    /// Periodically ends the subscriptions that have had no request for a while, as long as the broker runs. A queue (share partition) with leased records stays open without one.
+    /// Periodically ends the subscriptions that have had no request for a while, as long as the
+    /// broker runs. A queue (share partition) with leased records stays open without one.
     pub(crate) async fn expire_subscriptions(&self) {
         loop {
             env::clock::sleep(SWEEP_PERIOD).await;
@@ -170,7 +182,9 @@ impl Leases {
         }
     }
 
-    /// Ends or extends the lease of the record at `offset` in a group's queue (share partition). `token` identifies the lease. The change takes effect at once. The future waits until it is stored, and may be dropped.
+    /// Ends or extends the lease of the record at `offset` in a group's queue (share partition).
+    /// `token` identifies the lease. The change takes effect at once. The future waits until it is
+    /// stored, and may be dropped.
     ///
     /// A new leader fails with `NotLeader` until it has loaded the leases.
     pub fn update_lease(
@@ -228,9 +242,12 @@ pub enum PartitionOrder {
 }
 
 impl LeaseSubscription {
-    /// Leases up to `records_max` records to a consumer, from the partitions in their order. `lease` has the token and the deadline of their locks. `selector` filters the records and finds their ordering keys. Does not wait for new records.
+    /// Leases up to `records_max` records to a consumer, from the partitions in their order.
+    /// `lease` has the token and the deadline of their locks. `selector` filters the records and
+    /// finds their ordering keys. Does not wait for new records.
     ///
-    /// With [`PartitionOrder::Strict`], a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
+    /// With [`PartitionOrder::Strict`], a partition that is still loading or downloading holds back
+    /// the partitions after it. The result is `None` if that happens before any record is leased.
     #[env::boxed]
     pub async fn lease(
         &self,
@@ -240,7 +257,8 @@ impl LeaseSubscription {
         records_max: usize,
         selector: &dyn RecordSelector,
     ) -> Result<Option<Vec<LeasedRecord>>, PartitionReadError> {
-        // Only an empty response waits for tiered storage, because the leases of other records would run out meanwhile.
+        // Only an empty response waits for tiered storage, because the leases of other records
+        // would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
             match self
@@ -262,9 +280,11 @@ impl LeaseSubscription {
         }
     }
 
-    /// Makes one pass over the partitions, in their order, and leases (locks for one consumer) up to `records_max` records. Does not wait for a download from tiered storage.
+    /// Makes one pass over the partitions, in their order, and leases (locks for one consumer) up
+    /// to `records_max` records. Does not wait for a download from tiered storage.
     ///
-    /// With [`PartitionOrder::Strict`], stops at a partition that is still loading or downloading. Returns `None` if a loading one comes before any record.
+    /// With [`PartitionOrder::Strict`], stops at a partition that is still loading or downloading.
+    /// Returns `None` if a loading one comes before any record.
     async fn try_lease(
         &self,
         partitions: &[i32],
@@ -331,7 +351,8 @@ impl LeaseSubscription {
         Ok(Some(batch.leased))
     }
 
-    /// Reads the records that are still leased to `holder` from the log again, so that its retried request gets the same records.
+    /// Reads the records that are still leased to `holder` from the log again, so that its retried
+    /// request gets the same records.
     #[env::boxed]
     pub async fn reread_leased(
         &self,
@@ -395,7 +416,8 @@ impl LeaseSubscription {
             }
 
             tokio::select! {
-                // A queue wakes only one of the tasks that share this subscription, so that one wakes the others.
+                // A queue wakes only one of the tasks that share this subscription, so that one
+                // wakes the others.
                 () = self.consumer.wakeup.notified() => self.wakeup.notify_waiters(),
                 () = woken_by_other_task => {}
                 () = wait_for_records(&high_watermarks) => {}
@@ -403,9 +425,12 @@ impl LeaseSubscription {
         }
     }
 
-    /// Leases (locks for one consumer) records of one queue (share partition), until `batch` is full or the queue has none. It reads at most `READS_MAX` times, because a filter may match nothing.
+    /// Leases (locks for one consumer) records of one queue (share partition), until `batch` is
+    /// full or the queue has none. It reads at most `READS_MAX` times, because a filter may match
+    /// nothing.
     ///
-    /// The window is the range of decoded records that was read last. It is kept for the next call, if the cache has space.
+    /// The window is the range of decoded records that was read last. It is kept for the next call,
+    /// if the cache has space.
     async fn lease_from_queue(
         &self,
         queue: &LeaderQueue,
@@ -446,9 +471,11 @@ impl LeaseSubscription {
         Ok(())
     }
 
-    /// The next offset that a queue (share partition) would deliver under a lease. `None` if there is none, or the log has no readable record there yet.
+    /// The next offset that a queue (share partition) would deliver under a lease. `None` if there
+    /// is none, or the log has no readable record there yet.
     ///
-    /// A queue that takes only the records of one key first skips those of other keys. It counts the deleted ones among them as dropped.
+    /// A queue that takes only the records of one key first skips those of other keys. It counts
+    /// the deleted ones among them as dropped.
     fn next_leasable_offset(
         &self,
         queue: &LeaderQueue,
@@ -516,7 +543,9 @@ impl LeaseBatch<'_> {
         self.leased.len() >= self.records_max || self.bytes >= LEASE_RESPONSE_BYTES
     }
 
-    /// Leases records from `window`, a range of the log that was just read, until this batch is full. `machine` is the state of `queue` (a share partition). Skips gaps, the records of other keys, and what the filter rejects.
+    /// Leases records from `window`, a range of the log that was just read, until this batch is
+    /// full. `machine` is the state of `queue` (a share partition). Skips gaps, the records of
+    /// other keys, and what the filter rejects.
     fn lease_from_window(
         &mut self,
         queue: &LeaderQueue,
@@ -537,7 +566,8 @@ impl LeaseBatch<'_> {
                 Some(entry) if self.key.is_some() && entry.record().key != self.key => {
                     machine.skip(offset..offset.next());
                 }
-                // A record below the queue's end has passed a filter before, so a new filter does not drop it.
+                // A record below the queue's end has passed a filter before, so a new filter does
+                // not drop it.
                 Some(entry)
                     if offset >= machine.end_offset()
                         && !self.selector.matches(partition, entry) =>
@@ -546,7 +576,8 @@ impl LeaseBatch<'_> {
                 }
                 Some(entry) => {
                     let ordering_key = self.selector.ordering_key(entry);
-                    // A record that has to wait behind an earlier one of its ordering key gets no lease.
+                    // A record that has to wait behind an earlier one of its ordering key gets no
+                    // lease.
                     if let Some(delivery_count) =
                         machine.lease(ordering_key, self.lease, &self.config)
                     {

@@ -1,7 +1,8 @@
-//! Loads the queues of a group, and discards stored progress at offsets that now belong to later records, after a recovery.
+//! Loads the queues of a group, and discards stored progress at offsets that now belong to later
+//! records, after a recovery.
 //!
-//! The stored leader epoch says which log the progress is about, and opening a queue replaces that epoch. So the progress is truncated
-//! first. A crash in between then only repeats deliveries.
+//! The stored leader epoch says which log the progress is about, and opening a queue replaces that
+//! epoch. So the progress is truncated first. A crash in between then only repeats deliveries.
 
 use std::sync::Arc;
 
@@ -25,14 +26,16 @@ use crate::elections::unclean_election_epoch;
 const QUEUES_PER_OPEN_MAX: usize = 64;
 
 impl QueueGroup {
-    /// Loads each new queue (share partition) of the group from its stored state, as long as the group's task runs.
+    /// Loads each new queue (share partition) of the group from its stored state, as long as the
+    /// group's task runs.
     pub(super) async fn run_load_loop(&self, driver: &Queues) {
         let mut backoff = Backoff::default();
         loop {
             let mut loading = self.current_queues();
             loading.retain(|queue| queue.with_machine(|_| ()).is_none());
             if loading.is_empty() {
-                // The leader epoch of a queue may have ended before it was loaded. Its consumers wait until the store loop closes it.
+                // The leader epoch of a queue may have ended before it was loaded. Its consumers
+                // wait until the store loop closes it.
                 self.signals.store.notify_one();
                 self.signals.load.notified().await;
             }
@@ -47,13 +50,17 @@ impl QueueGroup {
         }
     }
 
-    /// Loads some queues (share partitions) from their coordinator, which also fences their earlier leaders.
+    /// Loads some queues (share partitions) from their coordinator, which also fences their earlier
+    /// leaders.
     ///
-    /// A log may have been truncated since the progress was stored. The stored leader epoch tells where, but opening a queue overwrites that epoch. So this first discards the progress beyond the truncation.
+    /// A log may have been truncated since the progress was stored. The stored leader epoch tells
+    /// where, but opening a queue overwrites that epoch. So this first discards the progress beyond
+    /// the truncation.
     ///
     /// Returns an error message if a queue has to be opened again.
     async fn open_queues(&self, driver: &Queues, queues: &[Arc<LeaderQueue>]) -> Option<String> {
-        // Epoch zero selects every partition that may ever have lost records. Only those need a look at their stored epoch.
+        // Epoch zero selects every partition that may ever have lost records. Only those need a
+        // look at their stored epoch.
         let (suspect, intact): (Vec<_>, Vec<_>) = queues
             .iter()
             .partition(|queue| may_have_lost_records(driver, queue, LeaderEpoch::ZERO));
@@ -99,7 +106,9 @@ impl QueueGroup {
         failure
     }
 
-    /// Truncates the stored progress of a queue (share partition) if its partition has lost records since. `summary` has the leader epoch in which the progress was stored. Offsets after the end of that epoch may belong to other records now.
+    /// Truncates the stored progress of a queue (share partition) if its partition has lost records
+    /// since. `summary` has the leader epoch in which the progress was stored. Offsets after the
+    /// end of that epoch may belong to other records now.
     ///
     /// Returns that end offset, or `Offset::MAX` if all progress is valid.
     async fn truncate_invalid_progress(
@@ -118,7 +127,8 @@ impl QueueGroup {
             .end_offset_for_epoch(&queue.partition, epoch)
             .await;
         let valid_end = valid_end.map_err(|error| error.to_string())?;
-        // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+        // An open without a leader epoch only reads the state, and does not fence the queue's
+        // leader.
         let state = self
             .call_coordinator(driver, StateOperation::Open, QueueState::empty(queue.id))
             .await?;
@@ -132,9 +142,11 @@ impl QueueGroup {
         Ok(valid_end)
     }
 
-    /// Starts a queue (share partition) from its stored `state`, or from the group's offset reset policy if it has none.
+    /// Starts a queue (share partition) from its stored `state`, or from the group's offset reset
+    /// policy if it has none.
     ///
-    /// If the state reaches beyond `valid_end` or the log, truncates it and fails, so that the queue is opened again.
+    /// If the state reaches beyond `valid_end` or the log, truncates it and fails, so that the
+    /// queue is opened again.
     async fn start_queue(
         &self,
         driver: &Queues,
@@ -147,7 +159,8 @@ impl QueueGroup {
         // The name of an AMQP queue or an MQTT shared subscription contains its first start offset.
         let start = state.start.or_else(|| anchored::start_offset_of(&self.id));
 
-        // A group whose state an unclean election has lost starts at the earliest offset, and repeats records. Treated as new, it would skip those that wait.
+        // A group whose state an unclean election has lost starts at the earliest offset, and
+        // repeats records. Treated as new, it would skip those that wait.
         let has_lost_state = start.is_none()
             && settings.offset_reset != OffsetReset::Earliest
             && Box::pin(
@@ -201,7 +214,9 @@ impl QueueGroup {
 
     /// Corrects the `start` offset of a queue that has no stored state yet.
     ///
-    /// The name of an AMQP queue or an MQTT shared subscription contains that offset, but no leader epoch. An unclean election may since have truncated the log below it. The queue then starts where the epoch before that election ended.
+    /// The name of an AMQP queue or an MQTT shared subscription contains that offset, but no leader
+    /// epoch. An unclean election may since have truncated the log below it. The queue then starts
+    /// where the epoch before that election ended.
     async fn initial_start_offset(
         &self,
         driver: &Queues,
@@ -220,13 +235,15 @@ impl QueueGroup {
             return truncation_point.await.map_err(|error| error.to_string());
         }
 
-        // Records that were deleted before a queue was declared on their topic never waited in that queue, and do not count as lost.
+        // Records that were deleted before a queue was declared on their topic never waited in that
+        // queue, and do not count as lost.
         let uses_existing_topic = self.is_amqp_queue
             && image
                 .topology()
                 .queue_of(topic)
                 .is_some_and(|amqp_queue| !amqp_queue.owns_topic);
-        // A queue that has lost its state does not count deleted records either, because it cannot tell which of them it had finished.
+        // A queue that has lost its state does not count deleted records either, because it cannot
+        // tell which of them it had finished.
         let ignores_deleted_records = uses_existing_topic
             || (self.is_amqp_queue && queue.state_election_epoch > LeaderEpoch::ZERO);
         Ok(if ignores_deleted_records {
@@ -236,7 +253,9 @@ impl QueueGroup {
         })
     }
 
-    /// If this is an AMQP queue that has taken over the topic of a deleted queue, returns the offset after the deleted queue's messages. It must not deliver those. Zero for any other queue.
+    /// If this is an AMQP queue that has taken over the topic of a deleted queue, returns the
+    /// offset after the deleted queue's messages. It must not deliver those. Zero for any other
+    /// queue.
     fn end_of_deleted_queue(&self, image: &metadata::Image, queue: &LeaderQueue) -> Offset {
         let topic = topic_id(queue.id.topic);
         let topology = image.topology();
@@ -250,7 +269,9 @@ impl QueueGroup {
         }
     }
 
-    /// Truncates the stored progress of a queue (share partition), which is `start` and `ranges`, at `valid_end`. Reports the unfinished records from there on as dropped, because the log has lost them.
+    /// Truncates the stored progress of a queue (share partition), which is `start` and `ranges`,
+    /// at `valid_end`. Reports the unfinished records from there on as dropped, because the log has
+    /// lost them.
     async fn truncate_progress(
         &self,
         driver: &Queues,
@@ -273,7 +294,8 @@ impl QueueGroup {
         };
         self.replace_stored_progress(driver, queue, state).await?;
 
-        // Only the records that the queue had reached are counted. Nobody knows how many more the log had.
+        // Only the records that the queue had reached are counted. Nobody knows how many more the
+        // log had.
         let end = ranges.last().map_or(start, |range| range.offsets.end);
         self.log_drops(
             driver,
@@ -288,7 +310,8 @@ impl QueueGroup {
         Ok(())
     }
 
-    /// Replaces all stored progress of a queue (share partition) with the start offset and the ranges of `state`. That takes a reset first, because a write can only move progress forward.
+    /// Replaces all stored progress of a queue (share partition) with the start offset and the
+    /// ranges of `state`. That takes a reset first, because a write can only move progress forward.
     pub(super) async fn replace_stored_progress(
         &self,
         driver: &Queues,
@@ -314,7 +337,8 @@ impl QueueGroup {
             .map(drop)
     }
 
-    /// Runs an operation on the stored state of one queue (share partition) at its coordinator, and returns the resulting state.
+    /// Runs an operation on the stored state of one queue (share partition) at its coordinator, and
+    /// returns the resulting state.
     async fn call_coordinator(
         &self,
         driver: &Queues,
@@ -331,9 +355,12 @@ impl QueueGroup {
     }
 }
 
-/// Whether the queue's partition may have lost records that consumers saw in the leader epoch `since` or later.
+/// Whether the queue's partition may have lost records that consumers saw in the leader epoch
+/// `since` or later.
 ///
-/// A change of leader alone does not count, for two reasons. The check would open every idle log. And an earlier release (4a70d7a) left the old epoch on a queue that an operator reset, so the check would move its start back.
+/// A change of leader alone does not count, for two reasons. The check would open every idle log.
+/// And an earlier release (4a70d7a) left the old epoch on a queue that an operator reset, so the
+/// check would move its start back.
 fn may_have_lost_records(driver: &Queues, queue: &LeaderQueue, since: LeaderEpoch) -> bool {
     since < queue.epoch
         && driver
@@ -341,7 +368,9 @@ fn may_have_lost_records(driver: &Queues, queue: &LeaderQueue, since: LeaderEpoc
             .may_be_truncated(topic_id(queue.id.topic), queue.id.partition, since)
 }
 
-/// Returns the start offset of a queue (share partition) and the end offset of its log. Without a `stored_start`, it looks up `reset_to`, and falls back to the latest offset if no record is that new.
+/// Returns the start offset of a queue (share partition) and the end offset of its log. Without a
+/// `stored_start`, it looks up `reset_to`, and falls back to the latest offset if no record is that
+/// new.
 async fn find_start_and_log_end(
     replicas: &Replicas,
     partition: Arc<Partition>,

@@ -25,7 +25,8 @@ impl Machine for ShareStateShard {
     type Reply = Vec<StateOutcome>;
     type Task = Checkpoint;
 
-    /// Reports, for each requested partition, the offsets that the stored queues (share partitions) have not finished (their claims).
+    /// Reports, for each requested partition, the offsets that the stored queues (share partitions)
+    /// have not finished (their claims).
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (name, id, epoch, unfinished) in self.unfinished_offsets() {
             let partition = (
@@ -53,7 +54,8 @@ impl Machine for ShareStateShard {
 
     fn finish_replay(&mut self, _: Duration) {}
 
-    /// Applies an operation to the stored state of queues (share partitions). Tells operators if that has met a size limit.
+    /// Applies an operation to the stored state of queues (share partitions). Tells operators if
+    /// that has met a size limit.
     fn handle_request(
         &mut self,
         _: Duration,
@@ -98,9 +100,11 @@ impl Machine for ShareStateShard {
     }
 }
 
-/// Converts the effects of the share coordinator's state machine into a step: the records to append, and what follows their commit. With `token`, the outcomes are the reply to that request.
+/// Converts the effects of the share coordinator's state machine into a step: the records to
+/// append, and what follows their commit. With `token`, the outcomes are the reply to that request.
 ///
-/// A checkpoint is a run of records that repeats all state. It becomes a task, which deletes the log before it.
+/// A checkpoint is a run of records that repeats all state. It becomes a task, which deletes the
+/// log before it.
 pub(super) fn to_step(effects: StateEffects, token: Option<RequestToken>) -> Step<ShareStateShard> {
     let StateEffects {
         records,

@@ -1,5 +1,5 @@
-//! Shows, sets and deletes the start offsets of a group's queues. The group's coordinator does this, because it
-//! knows the group's topics and whether it has members.
+//! Shows, sets and deletes the start offsets of a group's queues. The group's coordinator does
+//! this, because it knows the group's topics and whether it has members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -24,7 +24,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 type TopicPartition = (Arc<str>, i32);
 
 impl Queues {
-    /// Describes a share group's queues (share partitions): the stored state of each without its ranges, and its lag, if that is known. `None` selects all queues of the group. Partitions that do not exist are left out.
+    /// Describes a share group's queues (share partitions): the stored state of each without its
+    /// ranges, and its lag, if that is known. `None` selects all queues of the group. Partitions
+    /// that do not exist are left out.
     #[env::boxed]
     pub async fn describe_queues(
         &self,
@@ -44,7 +46,8 @@ impl Queues {
             .await?;
         let log_offsets = self.fetch_log_ranges(&states).await;
 
-        // Deleted records do not count as lag. Only the full state, with its ranges, tells how many of the remaining records are done.
+        // Deleted records do not count as lag. Only the full state, with its ranges, tells how many
+        // of the remaining records are done.
         let is_trimmed = |state: &&QueueState| {
             state.done > 0
                 && log_offsets
@@ -59,7 +62,8 @@ impl Queues {
         let full_states = if trimmed.is_empty() {
             Vec::new()
         } else {
-            // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+            // An open without a leader epoch only reads the state, and does not fence the queue's
+            // leader.
             self.call_coordinator_with_retries(group, StateOperation::Open, &trimmed)
                 .await?
         };
@@ -79,7 +83,8 @@ impl Queues {
         Ok(states.into_iter().map(with_lag).collect())
     }
 
-    /// Sets the start offsets of a share group's queues (share partitions) to those in `starts`, and forgets their progress. Creates the group if necessary. It must have no members.
+    /// Sets the start offsets of a share group's queues (share partitions) to those in `starts`,
+    /// and forgets their progress. Creates the group if necessary. It must have no members.
     #[env::boxed]
     pub async fn reset_queues(&self, group: &str, starts: &[QueueState]) -> Result<(), GroupError> {
         let image = self.node.image();
@@ -106,7 +111,8 @@ impl Queues {
         }
     }
 
-    /// Deletes a share group's progress in the topics that `is_selected` accepts, and removes them from the group. Returns those topics. Fails if the group has members.
+    /// Deletes a share group's progress in the topics that `is_selected` accepts, and removes them
+    /// from the group. Returns those topics. Fails if the group has members.
     pub async fn delete_queues(
         &self,
         group: &str,
@@ -130,7 +136,8 @@ impl Queues {
         Ok(group_topics.topics)
     }
 
-    /// Deletes the stored progress of a queue that belongs to no group, such as that of an AMQP queue or an MQTT shared subscription.
+    /// Deletes the stored progress of a queue that belongs to no group, such as that of an AMQP
+    /// queue or an MQTT shared subscription.
     pub async fn delete_anchored(&self, name: &str, id: QueueId) -> Result<(), GroupError> {
         self.overwrite_queue_state(name, StateOperation::Delete, &[QueueState::empty(id)])
             .await
@@ -145,7 +152,8 @@ impl Queues {
         }
     }
 
-    /// An empty state for the queue (share partition) of each partition that the topics have now, as a request names them.
+    /// An empty state for the queue (share partition) of each partition that the topics have now,
+    /// as a request names them.
     fn all_queues_of(&self, topics: &[ShareTopic]) -> Vec<QueueState> {
         let image = self.node.image();
         let queues = topics.iter().flat_map(|topic| {
@@ -162,7 +170,9 @@ impl Queues {
         queues.collect()
     }
 
-    /// Runs an operation on the stored state of a group's queues (share partitions), and retries until the write timeout while their coordinator is unavailable. Leaves out partitions that do not exist.
+    /// Runs an operation on the stored state of a group's queues (share partitions), and retries
+    /// until the write timeout while their coordinator is unavailable. Leaves out partitions that
+    /// do not exist.
     pub(super) async fn call_coordinator_with_retries(
         &self,
         group: &str,
@@ -187,7 +197,8 @@ impl Queues {
         }
     }
 
-    /// Asks the leaders for the offsets from the log start to the high watermark of each queue's partition. Leaves out those whose leader does not respond.
+    /// Asks the leaders for the offsets from the log start to the high watermark of each queue's
+    /// partition. Leaves out those whose leader does not respond.
     async fn fetch_log_ranges(&self, queues: &[QueueState]) -> HashMap<QueueId, Range<Offset>> {
         let image = self.node.image();
         let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<TopicPartition>)> = BTreeMap::new();
@@ -221,7 +232,8 @@ impl Queues {
         log_ranges
     }
 
-    /// The range from the log start to the high watermark. `None` unless this node leads the partition.
+    /// The range from the log start to the high watermark. `None` unless this node leads the
+    /// partition.
     pub(crate) fn leader_log_range(
         &self,
         (topic, index): &TopicPartition,

@@ -1,6 +1,7 @@
 //! The task of a group: loads its queues, stores their progress and runs their timers.
 //!
-//! One write is under way at a time. It carries everything that all consumers have settled since the last one.
+//! One write is under way at a time. It carries everything that all consumers have settled since
+//! the last one.
 
 use std::sync::Arc;
 
@@ -15,11 +16,13 @@ use super::table::{Inboxes, Queues};
 /// A write takes no further queue once it has so many ranges.
 const RANGES_PER_WRITE_MAX: usize = 32_768;
 
-/// The pause between two writes of an AMQP queue. AMQP does not confirm acknowledgements, so they can wait for it.
+/// The pause between two writes of an AMQP queue. AMQP does not confirm acknowledgements, so they
+/// can wait for it.
 const DIRECT_WRITE_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl QueueGroup {
-    /// Runs the loops of a group's queues (share partitions): storing progress, loading, writing dead letters, and timers. Returns when the store loop does, which is when no queue is open.
+    /// Runs the loops of a group's queues (share partitions): storing progress, loading, writing
+    /// dead letters, and timers. Returns when the store loop does, which is when no queue is open.
     pub(super) async fn run(self: Arc<QueueGroup>, driver: Arc<Queues>) {
         tokio::select! {
             () = Box::pin(self.run_store_loop(&driver)) => {}
@@ -29,7 +32,8 @@ impl QueueGroup {
         }
     }
 
-    /// Writes the progress of the group's queues (share partitions) to their coordinator whenever it changes. Returns when no queue is open.
+    /// Writes the progress of the group's queues (share partitions) to their coordinator whenever
+    /// it changes. Returns when no queue is open.
     async fn run_store_loop(&self, driver: &Queues) {
         let mut backoff = Backoff::default();
         while self.close_unused_queues(driver) {
@@ -65,13 +69,15 @@ impl QueueGroup {
             if !has_written {
                 self.signals.store.notified().await;
             } else if self.is_amqp_queue {
-                // AMQP confirms no acknowledgement, so changes can collect for a while, unless a task waits for them.
+                // AMQP confirms no acknowledgement, so changes can collect for a while, unless a
+                // task waits for them.
                 env::clock::timeout(DIRECT_WRITE_PERIOD, self.signals.store_now.notified()).await;
             }
         }
     }
 
-    /// Writes `changes` to the share coordinator. `queues` has the queue (share partition) of each change, and the version that it stores. Closes a queue whose write is fenced.
+    /// Writes `changes` to the share coordinator. `queues` has the queue (share partition) of each
+    /// change, and the version that it stores. Closes a queue whose write is fenced.
     ///
     /// Returns an error message if a change has to be written again.
     async fn write_changes(
@@ -90,7 +96,8 @@ impl QueueGroup {
                     self.report_drops(driver, &queue);
                     queue.set_stored_version(version);
                 }
-                // An unclean election has lost the queue's stored state. It is stored again, because a group without a start offset would begin like a new one.
+                // An unclean election has lost the queue's stored state. It is stored again,
+                // because a group without a start offset would begin like a new one.
                 Err(StateError::FencedState)
                     if driver.state_election_epoch(&self.id) > queue.state_election_epoch =>
                 {
@@ -102,11 +109,13 @@ impl QueueGroup {
                         Err(error) => failure = Some(error),
                     }
                 }
-                // Another leader has the queue, its state was reset, or the write is not acceptable. Its consumers open it anew.
+                // Another leader has the queue, its state was reset, or the write is not
+                // acceptable. Its consumers open it anew.
                 Err(StateError::FencedLeader | StateError::FencedState | StateError::Invalid) => {
                     queue.close();
                 }
-                // The write may have failed. Put the changes back, so that the next write repeats them.
+                // The write may have failed. Put the changes back, so that the next write repeats
+                // them.
                 Err(error) => {
                     let config = driver.queue_config(&self.id, self.consumer_style());
                     queue
@@ -118,7 +127,8 @@ impl QueueGroup {
         failure
     }
 
-    /// Closes the group's queues (share partitions) that are idle or led elsewhere. If none is left, removes the group from the node's table, and returns false.
+    /// Closes the group's queues (share partitions) that are idle or led elsewhere. If none is
+    /// left, removes the group from the node's table, and returns false.
     fn close_unused_queues(&self, driver: &Queues) -> bool {
         let mut queues = self.queues.lock();
         queues.retain(|_, queue| {
@@ -142,7 +152,8 @@ impl QueueGroup {
         has_queues
     }
 
-    /// Runs the timers of the group's queues (share partitions), such as for expiring locks, as long as the group's task runs. Sleeps until the next deadline in between.
+    /// Runs the timers of the group's queues (share partitions), such as for expiring locks, as
+    /// long as the group's task runs. Sleeps until the next deadline in between.
     async fn run_timer_loop(&self, driver: &Queues) {
         loop {
             let now = driver.node.env.clock.monotonic();
@@ -169,7 +180,9 @@ impl QueueGroup {
 }
 
 impl Queues {
-    /// Runs all background work of queues (share partitions), as long as the broker runs: a task for each group with open queues, the pruning of the state topic after its checkpoints, and the periodic cleanups. Only the first call does anything.
+    /// Runs all background work of queues (share partitions), as long as the broker runs: a task
+    /// for each group with open queues, the pruning of the state topic after its checkpoints, and
+    /// the periodic cleanups. Only the first call does anything.
     pub(crate) async fn run(self: Arc<Queues>) {
         let Some(Inboxes {
             mut groups,

@@ -15,7 +15,8 @@ use replicas::read::{
     FetchResult, Isolation, RemoteLogCache, is_aborted, load_region, read_for_consumer,
 };
 
-/// After a batch up to this size, one read of [`WINDOW_BYTES`] costs less than a read for each header.
+/// After a batch up to this size, one read of [`WINDOW_BYTES`] costs less than a read for each
+/// header.
 const SMALL_BATCH_BYTES: usize = 2 * 1024;
 const WINDOW_BYTES: usize = 16 * 1024;
 
@@ -42,12 +43,15 @@ pub(super) struct ScannedBatch {
     pub(super) offsets: Range<Offset>,
     /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
     pub(super) region: Option<Region>,
-    /// How many of its offsets have no record. Compaction leaves such holes, and so do hidden records.
+    /// How many of its offsets have no record. Compaction leaves such holes, and so do hidden
+    /// records.
     pub(super) missing_records: i64,
 }
 
 impl BatchScan {
-    /// Finds the batches of a partition from `self.from` on, in order, up to the scan's limits. The log has no other record between that offset and the last of them. `downloads` caches reads from tiered storage.
+    /// Finds the batches of a partition from `self.from` on, in order, up to the scan's limits. The
+    /// log has no other record between that offset and the last of them. `downloads` caches reads
+    /// from tiered storage.
     pub(super) fn run(
         self,
         downloads: &RemoteLogCache,
@@ -93,12 +97,14 @@ impl BatchScan {
             if is_last_read || record_count >= self.records_max {
                 return Ok(batches);
             }
-            // The log verifies all that it returns, and a consumer often takes few records. So the reads start small.
+            // The log verifies all that it returns, and a consumer often takes few records. So the
+            // reads start small.
             read_bytes *= 4;
         }
     }
 
-    /// Adds the batches of one read to `batches`, and their records to `record_count`, until there are enough. Loads only the batch headers, so that the records are not copied.
+    /// Adds the batches of one read to `batches`, and their records to `record_count`, until there
+    /// are enough. Loads only the batch headers, so that the records are not copied.
     fn collect_batches(
         self,
         mut fetched: FetchResult,

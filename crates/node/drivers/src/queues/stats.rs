@@ -1,4 +1,5 @@
-//! Counts the records of queues by their state, for operators. Only the leader of a partition knows which records consumers hold.
+//! Counts the records of queues by their state, for operators. Only the leader of a partition knows
+//! which records consumers hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub(crate) struct CountQueues {
 link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, QueueStats)>);
 
 impl Queues {
-    /// Describes the unfinished records of a queue (a share partition) from an offset on, in at most `ranges_max` ranges. `None` unless the queue is open on this node.
+    /// Describes the unfinished records of a queue (a share partition) from an offset on, in at
+    /// most `ranges_max` ranges. `None` unless the queue is open on this node.
     #[must_use]
     pub fn describe_open_queue(
         &self,
@@ -61,7 +63,9 @@ impl Queues {
             .with_machine(|machine| machine.describe_in_flight(from, ranges_max))
     }
 
-    /// Describes the unfinished records of a queue (a share partition) from an offset on, in at most `ranges_max` ranges, for operators. If the queue is not open on this node, reads its stored state without opening it.
+    /// Describes the unfinished records of a queue (a share partition) from an offset on, in at
+    /// most `ranges_max` ranges, for operators. If the queue is not open on this node, reads its
+    /// stored state without opening it.
     ///
     /// Returns `None` if the queue has no start offset yet.
     #[env::boxed]
@@ -87,7 +91,8 @@ impl Queues {
                 .pop();
         }
         if state.as_ref().is_some_and(|state| state.start.is_some()) {
-            // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+            // An open without a leader epoch only reads the state, and does not fence the queue's
+            // leader.
             state = self
                 .call_coordinator_with_retries(name, StateOperation::Open, &request)
                 .await?
@@ -105,7 +110,9 @@ impl Queues {
         Ok(start.or(anchored::start_offset_of(name)).map(restore))
     }
 
-    /// Asks the partition leaders to count the records of a group's queues (share partitions) by delivery state. Each queue comes with its stored start offset and its lag. Leaves out the queues whose leader does not respond.
+    /// Asks the partition leaders to count the records of a group's queues (share partitions) by
+    /// delivery state. Each queue comes with its stored start offset and its lag. Leaves out the
+    /// queues whose leader does not respond.
     pub async fn count_queues(
         self: &Arc<Queues>,
         group: &str,
@@ -145,7 +152,9 @@ impl Queues {
         calls.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Serves a request to count the unfinished records of a group's queues (share partitions), on a thread that may read the disk. Leaves out the queues whose partitions this node does not lead.
+    /// Serves a request to count the unfinished records of a group's queues (share partitions), on
+    /// a thread that may read the disk. Leaves out the queues whose partitions this node does not
+    /// lead.
     #[env::boxed]
     pub(crate) async fn count_leader_queues(
         self: Arc<Queues>,
@@ -169,9 +178,12 @@ impl Queues {
         counting.await.unwrap_or_default()
     }
 
-    /// Counts the records of one queue (a share partition) by delivery state, if this node leads its partition. `start` and `lag` come from its stored state, and are used if the queue is not open.
+    /// Counts the records of one queue (a share partition) by delivery state, if this node leads
+    /// its partition. `start` and `lag` come from its stored state, and are used if the queue is
+    /// not open.
     ///
-    /// Reads at most `bytes_left` of the log to find delayed records, which are hidden from consumers.
+    /// Reads at most `bytes_left` of the log to find delayed records, which are hidden from
+    /// consumers.
     fn count_queue(
         &self,
         group: &str,
@@ -219,8 +231,8 @@ impl Queues {
                 retrying: counts.waiting,
                 ..stats
             },
-            // The queue is not open. Its stored state does not tell which of the finished records were hidden, so this may be an
-            // estimate.
+            // The queue is not open. Its stored state does not tell which of the finished records
+            // were hidden, so this may be an estimate.
             None => QueueStats {
                 ready: visible.min(lag),
                 is_estimate: hidden.is_partial || (hidden.hidden_offsets > 0 && lag < end - from),

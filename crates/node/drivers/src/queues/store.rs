@@ -20,8 +20,8 @@ use replicas::append::wait_for_acks;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
 
-/// The longest time between two sweeps, which otherwise follow `log.retention.check.interval.ms`. Nobody sees the state of a deleted
-/// topic meanwhile.
+/// The longest time between two sweeps, which otherwise follow `log.retention.check.interval.ms`.
+/// Nobody sees the state of a deleted topic meanwhile.
 const SWEEP_PERIOD_MAX: Duration = Duration::from_secs(300);
 
 /// Each sweep waits this much longer, so that retention rolls the segment between two checkpoints.
@@ -34,12 +34,15 @@ impl Queues {
         self.coordinator.partition_of(keyed::group_of(group))
     }
 
-    /// The epoch of the last unclean election of a group's partition of the state topic; zero if it had none.
+    /// The epoch of the last unclean election of a group's partition of the state topic; zero if it
+    /// had none.
     pub(super) fn state_election_epoch(&self, group: &str) -> LeaderEpoch {
         share_state_election_epoch(&self.node.image(), keyed::group_of(group))
     }
 
-    /// Runs an operation on the stored state of a group's queues (share partitions) at this broker's share coordinator, and waits until it is committed. Returns an outcome for each queue, in order.
+    /// Runs an operation on the stored state of a group's queues (share partitions) at this
+    /// broker's share coordinator, and waits until it is committed. Returns an outcome for each
+    /// queue, in order.
     #[env::boxed]
     pub async fn call_local_coordinator(
         &self,
@@ -57,7 +60,8 @@ impl Queues {
             let partition_count =
                 topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
             let mut queue = queue.clone();
-            // A new start offset refers to today's log, so it gets the current leader epoch, whichever leader the queue had last.
+            // A new start offset refers to today's log, so it gets the current leader epoch,
+            // whichever leader the queue had last.
             if operation == StateOperation::Reset
                 && let Some(partition) = topic.and_then(|topic| topic.partition(queue.id.partition))
             {
@@ -74,7 +78,9 @@ impl Queues {
         self.coordinator.submit(&shard, request, None).await
     }
 
-    /// Runs an operation on the stored state of a group's queues (share partitions), on whichever broker is their share coordinator. Returns an outcome for each queue, in order. Creates `__share_group_state` if it is missing.
+    /// Runs an operation on the stored state of a group's queues (share partitions), on whichever
+    /// broker is their share coordinator. Returns an outcome for each queue, in order. Creates
+    /// `__share_group_state` if it is missing.
     #[env::boxed]
     pub(super) async fn call_coordinator(
         &self,
@@ -103,7 +109,8 @@ impl Queues {
                 .leader
         });
         let response = match leader {
-            // A local write skips the link between nodes, because every acknowledgement takes this path. A late write does no harm, since it names its leader epoch.
+            // A local write skips the link between nodes, because every acknowledgement takes this
+            // path. A late write does no harm, since it names its leader epoch.
             Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
                 return self.call_local_coordinator(group, operation, queues).await;
             }
@@ -124,7 +131,9 @@ impl Queues {
         response.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
     }
 
-    /// Writes the state of each queue (share partition) in several requests, for when one request to another broker cannot hold all its ranges. Stored progress only moves forward, so it is safe if only some parts are stored.
+    /// Writes the state of each queue (share partition) in several requests, for when one request
+    /// to another broker cannot hold all its ranges. Stored progress only moves forward, so it is
+    /// safe if only some parts are stored.
     async fn write_in_parts(
         &self,
         group: &str,
@@ -153,7 +162,9 @@ impl Queues {
         outcomes
     }
 
-    /// Counts the `offsets` that the queue `name` (a share partition) has not finished, according to its stored state. `offsets` must begin where the queue first started. `None` if its coordinator does not respond.
+    /// Counts the `offsets` that the queue `name` (a share partition) has not finished, according
+    /// to its stored state. `offsets` must begin where the queue first started. `None` if its
+    /// coordinator does not respond.
     #[env::boxed]
     pub async fn count_unfinished(
         &self,
@@ -165,14 +176,17 @@ impl Queues {
             .call_coordinator(name, StateOperation::Summarize, &[QueueState::empty(id)])
             .await;
         let summary = outcomes.pop()?.ok()?;
-        // `done` counts the finished records after the start offset. Only their number matters, so treat them as adjacent.
+        // `done` counts the finished records after the start offset. Only their number matters, so
+        // treat them as adjacent.
         let finished_end = summary
             .start
             .map_or(offsets.start, |start| start.0 + i64::from(summary.done));
         Some((offsets.end - finished_end).try_into().unwrap_or(0))
     }
 
-    /// Deletes the records of a partition of `__share_group_state` before a checkpoint, once that is acknowledged. A checkpoint is a run of records at the log's end that repeats all state. If this fails, the next checkpoint deletes them.
+    /// Deletes the records of a partition of `__share_group_state` before a checkpoint, once that
+    /// is acknowledged. A checkpoint is a run of records at the log's end that repeats all state.
+    /// If this fails, the next checkpoint deletes them.
     pub(super) async fn delete_before_checkpoint(
         self: Arc<Queues>,
         checkpoint: DueTask<Checkpoint>,
@@ -201,21 +215,25 @@ impl Queues {
         }
     }
 
-    /// Periodically removes the stored state of queues (share partitions) whose topic is deleted, as long as the broker runs.
+    /// Periodically removes the stored state of queues (share partitions) whose topic is deleted,
+    /// as long as the broker runs.
     pub(super) async fn sweep_deleted_topics(&self) {
         loop {
             let period = Duration::from_millis(self.node.config().log_retention_check_interval_ms);
-            // The extra delay lets retention roll the segment between two of the checkpoints that sweeps write.
+            // The extra delay lets retention roll the segment between two of the checkpoints that
+            // sweeps write.
             env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
 
             for shard in self.coordinator.shards() {
-                // Skips a shard that cannot append, because it would have to be replayed after a rejected append.
+                // Skips a shard that cannot append, because it would have to be replayed after a
+                // rejected append.
                 if shard.partition().is_under_min_isr() {
                     continue;
                 }
                 self.coordinator
                     .update_machine(&shard, |machine, _, wall_time| {
-                        // The image is taken under the shard's lock, so it has every topic that the shard has seen.
+                        // The image is taken under the shard's lock, so it has every topic that the
+                        // shard has seen.
                         let image = self.node.image();
                         to_step(
                             machine

@@ -37,7 +37,8 @@ pub(super) struct Inboxes {
     pub(super) checkpoints: mpsc::UnboundedReceiver<DueTask<Checkpoint>>,
 }
 
-/// The queues that this broker leads, and those whose state it stores. A queue is one group's view of one partition, which Kafka calls a share partition.
+/// The queues that this broker leads, and those whose state it stores. A queue is one group's view
+/// of one partition, which Kafka calls a share partition.
 #[derive(Debug)]
 pub struct Queues {
     pub(super) node: Arc<Node>,
@@ -61,7 +62,8 @@ pub struct Queues {
 }
 
 impl Queues {
-    /// Creates the table of this node's queues (share partitions), and the share coordinator that stores their state. No queue is open yet.
+    /// Creates the table of this node's queues (share partitions), and the share coordinator that
+    /// stores their state. No queue is open yet.
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>, delays: Arc<Delays>) -> Queues {
         let node = replicas.node.clone();
         let env = node.env.clone();
@@ -71,7 +73,8 @@ impl Queues {
         let (new_groups_sender, new_groups_receiver) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             env,
-            // The least bytes between two checkpoints of all state. Simulation tests may use the second, tiny value.
+            // The least bytes between two checkpoints of all state. Simulation tests may use the
+            // second, tiny value.
             (
                 env::scheduler::limit_or_tiny(CHECKPOINT_BYTES_MIN, 2 << 10),
                 node.clone(),
@@ -100,13 +103,16 @@ impl Queues {
         }
     }
 
-    /// Builds the configuration of a group's queues (share partitions) from the group's settings. `style` is how its consumers take records: in batches as in Kafka, under leases on single records as in RocketMQ, or directly as in AMQP.
+    /// Builds the configuration of a group's queues (share partitions) from the group's settings.
+    /// `style` is how its consumers take records: in batches as in Kafka, under leases on single
+    /// records as in RocketMQ, or directly as in AMQP.
     pub(super) fn queue_config(&self, group: &str, style: ConsumerStyle) -> QueueConfig {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
         let uptime_ms = i64::try_from(self.node.env.clock.monotonic().as_millis()).unwrap_or(0);
         let config = QueueConfig {
-            // The wall time at which the monotonic clock was zero, to convert deadlines for storage.
+            // The wall time at which the monotonic clock was zero, to convert deadlines for
+            // storage.
             clock_origin: Timestamp(self.node.env.clock.wall_ms() - uptime_ms),
             lock_duration: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
@@ -117,7 +123,8 @@ impl Queues {
                 && self.node.feature_level(Feature::Share) >= DEAD_LETTERS_SINCE_SHARE_VERSION,
         };
 
-        // AMQP queues and MQTT's shared subscriptions, whose names contain their start offset, never discard a record.
+        // AMQP queues and MQTT's shared subscriptions, whose names contain their start offset,
+        // never discard a record.
         let is_anchored = anchored::start_offset_of(group).is_some();
         let deliveries_max = if is_anchored {
             i16::MAX
@@ -126,7 +133,8 @@ impl Queues {
         };
         match style {
             ConsumerStyle::Batches => config,
-            // No backoff, because a lease already includes the wait before the retry. A group without a dead-letter topic gets a default one.
+            // No backoff, because a lease already includes the wait before the retry. A group
+            // without a dead-letter topic gets a default one.
             ConsumerStyle::Leases | ConsumerStyle::Direct => QueueConfig {
                 backoff: Duration::ZERO,
                 deliveries_max,
@@ -148,7 +156,9 @@ impl Queues {
             .cloned()
     }
 
-    /// Adds a consumer to a group's queue (share partition), and returns the queue. Creates the group and the queue if necessary, and the group's task then loads the queue's state. `consumer` is notified when there may be records.
+    /// Adds a consumer to a group's queue (share partition), and returns the queue. Creates the
+    /// group and the queue if necessary, and the group's task then loads the queue's state.
+    /// `consumer` is notified when there may be records.
     pub(super) fn join_queue(
         &self,
         group: &Arc<str>,

@@ -1,7 +1,9 @@
-//! Asks the coordinator of a transaction about partitions, before the first records of the transaction are
-//! appended there.
+//! Asks the coordinator of a transaction about partitions, before the first records of the
+//! transaction are appended there.
 //!
-//! A log hands out a [`VerificationGuard`] before the request, and takes the records only with it. If the transaction ends in between, the verification is void. So a record that arrives late never begins a transaction that nobody will end.
+//! A log hands out a [`VerificationGuard`] before the request, and takes the records only with it.
+//! If the transaction ends in between, the verification is void. So a record that arrives late
+//! never begins a transaction that nobody will end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +24,16 @@ use coordinators::transactions::{
 use replicas::append::TransactionVerification;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
-/// The first and the longest pause before the coordinator is asked again, while the previous transaction is still ending. It doubles.
+/// The first and the longest pause before the coordinator is asked again, while the previous
+/// transaction is still ending. It doubles.
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(1);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// How long the coordinator is asked again. After that, the client has to retry.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// From this transaction version on, a partition's leader adds the partition to the transaction. Before it, the client does.
+/// From this transaction version on, a partition's leader adds the partition to the transaction.
+/// Before it, the client does.
 const LEADER_ADDS_PARTITIONS_SINCE_VERSION: i8 = 2;
 
 /// A producer that appends in a transaction.
@@ -82,9 +86,11 @@ impl Transactions {
         ) && !self.spans_unclean_election(partition, producer.id)
     }
 
-    /// Makes sure with the transaction coordinator that partitions belong to a producer's transaction (KIP-890). Retries briefly while its previous transaction is still ending.
+    /// Makes sure with the transaction coordinator that partitions belong to a producer's
+    /// transaction (KIP-890). Retries briefly while its previous transaction is still ending.
     ///
-    /// Returns for each partition, in order, the verification that the log needs with the first batch. That is `None` if the transaction is already open there.
+    /// Returns for each partition, in order, the verification that the log needs with the first
+    /// batch. That is `None` if the transaction is already open there.
     #[env::boxed]
     pub async fn join_transaction(
         &self,
@@ -108,21 +114,25 @@ impl Transactions {
         }
     }
 
-    /// Makes one attempt to verify that partitions belong to a producer's transaction. Asks the coordinator only about those in which the transaction is not open yet.
+    /// Makes one attempt to verify that partitions belong to a producer's transaction. Asks the
+    /// coordinator only about those in which the transaction is not open yet.
     ///
-    /// Returns for each partition the verification guard that its first batch needs, or `None` if it needs none. As in Kafka, the log accepts the batch only with that guard.
+    /// Returns for each partition the verification guard that its first batch needs, or `None` if
+    /// it needs none. As in Kafka, the log accepts the batch only with that guard.
     async fn try_to_join(
         &self,
         txn_producer: &TransactionalProducer,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<TransactionVerification, VerificationError>> {
         let Producer { id, epoch } = txn_producer.producer;
-        // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
+        // The verifications are taken before the coordinator is asked, so that a marker in between
+        // invalidates them.
         let guards: Vec<_> = partitions
             .iter()
             .map(
                 |partition| match partition.required_verification(id, epoch) {
-                    // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
+                    // The transaction was open during an unclean election, and may have lost
+                    // records. This error makes its client abort it.
                     Ok(None) if self.spans_unclean_election(partition, id) => {
                         Err(VerificationError::Missing)
                     }
@@ -162,8 +172,9 @@ impl Transactions {
         guards.into_iter().map(combine).collect()
     }
 
-    /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a client that adds them itself, the
-    /// coordinator only verifies that. Returns an outcome for each partition.
+    /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a
+    /// client that adds them itself, the coordinator only verifies that. Returns an outcome for
+    /// each partition.
     async fn verify_at_coordinator(
         &self,
         txn_producer: &TransactionalProducer,
@@ -196,7 +207,9 @@ impl Transactions {
         })
     }
 
-    /// Serves a partition leader's request at the transaction coordinator: adds the partitions to the transaction, or for a client that adds them itself, only verifies that it has. Returns an outcome for each partition.
+    /// Serves a partition leader's request at the transaction coordinator: adds the partitions to
+    /// the transaction, or for a client that adds them itself, only verifies that it has. Returns
+    /// an outcome for each partition.
     pub(crate) async fn handle_join_request(
         &self,
         JoinTransaction {
@@ -238,7 +251,8 @@ impl Transactions {
         }
     }
 
-    /// Commits a group's offsets as part of a transaction. First makes sure that the group's partition of the offsets topic belongs to that transaction.
+    /// Commits a group's offsets as part of a transaction. First makes sure that the group's
+    /// partition of the offsets topic belongs to that transaction.
     #[env::boxed]
     pub async fn commit_in_transaction(
         &self,
@@ -261,7 +275,8 @@ impl Transactions {
     }
 }
 
-/// Converts the coordinator's error into the reason why a partition could not be verified as part of a transaction.
+/// Converts the coordinator's error into the reason why a partition could not be verified as part
+/// of a transaction.
 fn to_verification_error(error: TransactionError) -> VerificationError {
     match error {
         TransactionError::CoordinatorNotAvailable

@@ -75,7 +75,8 @@ impl Transactions {
         self.coordinator.partition_of(transactional_id)
     }
 
-    /// Lists the transactional ids that this broker coordinates and that match the filters. Leaves out those that the broker uses itself for AMQP and STOMP.
+    /// Lists the transactional ids that this broker coordinates and that match the filters. Leaves
+    /// out those that the broker uses itself for AMQP and STOMP.
     #[env::boxed]
     pub async fn list(&self, filter: &ListRequest) -> Result<TransactionList, TransactionError> {
         let mut list = TransactionList::default();
@@ -97,7 +98,9 @@ impl Transactions {
         Ok(list)
     }
 
-    /// Tells the transaction coordinator that some partitions have their end marker, and wakes the tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is still loading, it misses this report, and has the markers written again.
+    /// Tells the transaction coordinator that some partitions have their end marker, and wakes the
+    /// tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is still
+    /// loading, it misses this report, and has the markers written again.
     pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
             self.coordinator
@@ -122,7 +125,9 @@ impl Transactions {
 }
 
 impl Transactions {
-    /// Passes a client's request to the transaction coordinator on this broker, and returns the reply once its records are committed. Rejects the transactional ids that the broker uses itself for AMQP and STOMP.
+    /// Passes a client's request to the transaction coordinator on this broker, and returns the
+    /// reply once its records are committed. Rejects the transactional ids that the broker uses
+    /// itself for AMQP and STOMP.
     #[env::boxed]
     pub async fn handle_client_request(&self, request: TransactionRequest) -> TransactionReply {
         if request.transactional_id().is_some_and(is_gateway_id) {
@@ -131,9 +136,12 @@ impl Transactions {
         self.handle_request(request).await
     }
 
-    /// Passes a request to the transaction coordinator on this broker, and returns the reply once its records are committed.
+    /// Passes a request to the transaction coordinator on this broker, and returns the reply once
+    /// its records are committed.
     ///
-    /// First adds what the state machine cannot find out itself: whether unclean elections have affected the transaction's partitions. If it needs a new producer id, allocates one and repeats the request.
+    /// First adds what the state machine cannot find out itself: whether unclean elections have
+    /// affected the transaction's partitions. If it needs a new producer id, allocates one and
+    /// repeats the request.
     #[env::boxed]
     pub(super) async fn handle_request(&self, mut request: TransactionRequest) -> TransactionReply {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
@@ -192,7 +200,8 @@ impl Machine for TransactionMachine {
     /// This topic has no transactions itself.
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
-    /// Ends the replay. If an unclean election has just truncated this partition's log, tells the state machine, which then fences all producers.
+    /// Ends the replay. If an unclean election has just truncated this partition's log, tells the
+    /// state machine, which then fences all producers.
     fn finish_replay(&mut self, now: Duration) {
         let TransactionMachine { shard, replicas } = self;
         let topic = TRANSACTION_STATE_TOPIC;
@@ -215,7 +224,9 @@ impl Machine for TransactionMachine {
         shard.finish_loading(now);
     }
 
-    /// Handles a request to the transaction coordinator. Rejects a new transactional id if the coordinator has too many: in total, or among the ids that the same prefix ACL allows. Kafka has no error code for that limit.
+    /// Handles a request to the transaction coordinator. Rejects a new transactional id if the
+    /// coordinator has too many: in total, or among the ids that the same prefix ACL allows. Kafka
+    /// has no error code for that limit.
     fn handle_request(
         &mut self,
         now: Duration,

@@ -1,6 +1,8 @@
 //! The transactions of gateways, which commit the messages of AMQP and STOMP.
 //!
-//! A gateway chooses a reserved producer id at random, and the transactional id follows from it. Its epochs begin at 0 and rise by one with each end. So no response carries state, and a gateway may repeat every call. Only these calls reach such an id.
+//! A gateway chooses a reserved producer id at random, and the transactional id follows from it.
+//! Its epochs begin at 0 and rise by one with each end. So no response carries state, and a gateway
+//! may repeat every call. Only these calls reach such an id.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,15 +24,18 @@ fn transactional_id_of(producer: ProducerId) -> String {
 }
 
 impl Transactions {
-    /// The partition of the topic that coordinates a gateway's producer; `None` if the topic does not exist yet.
+    /// The partition of the topic that coordinates a gateway's producer; `None` if the topic does
+    /// not exist yet.
     #[must_use]
     pub fn partition_of_gateway(&self, producer: ProducerId) -> Option<i32> {
         self.partition_of(&transactional_id_of(producer))
     }
 
-    /// Begins a transaction, with all its partitions, that the broker's gateway runs on behalf of an AMQP or STOMP client. The call may be repeated.
+    /// Begins a transaction, with all its partitions, that the broker's gateway runs on behalf of
+    /// an AMQP or STOMP client. The call may be repeated.
     ///
-    /// Epoch 0 is the producer's first transaction, which also initializes its transactional id. Later ones keep that `timeout`.
+    /// Epoch 0 is the producer's first transaction, which also initializes its transactional id.
+    /// Later ones keep that `timeout`.
     #[env::boxed]
     pub async fn begin_for_gateway(
         &self,
@@ -43,7 +48,8 @@ impl Transactions {
             let init = InitRequest {
                 transactional_id: transactional_id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
-                // Claim a current epoch that no client can have. A late repetition of this call then counts as a retry or is fenced, and cannot take the id over.
+                // Claim a current epoch that no client can have. A late repetition of this call
+                // then counts as a retry or is fenced, and cannot take the id over.
                 current_producer: Some(Producer {
                     epoch: ProducerEpoch(i16::MAX),
                     ..producer
@@ -71,7 +77,8 @@ impl Transactions {
         .await
     }
 
-    /// Ends a transaction that the broker's gateway runs on behalf of an AMQP or STOMP client. With `commits`, tries to commit it, and aborts it if that is impossible.
+    /// Ends a transaction that the broker's gateway runs on behalf of an AMQP or STOMP client. With
+    /// `commits`, tries to commit it, and aborts it if that is impossible.
     ///
     /// Returns whether it is committed. After an error, the outcome is unknown.
     #[env::boxed]
@@ -96,14 +103,16 @@ impl Transactions {
             match end(true).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Err(error),
-                // This does not prove an abort, because an unclean election fences a committed transaction too. Only an accepted abort proves the outcome.
+                // This does not prove an abort, because an unclean election fences a committed
+                // transaction too. Only an accepted abort proves the outcome.
                 Err(_) => {}
             }
         }
         end(false).await.map(|()| false)
     }
 
-    /// Waits until all partitions of a gateway producer's last transaction have their end markers. This node has to be its coordinator.
+    /// Waits until all partitions of a gateway producer's last transaction have their end markers.
+    /// This node has to be its coordinator.
     #[env::boxed]
     pub async fn await_markers(&self, producer: ProducerId) -> Result<(), TransactionError> {
         let id = transactional_id_of(producer);
@@ -131,7 +140,9 @@ impl Transactions {
         &self.markers_written[shard.unsigned_abs() as usize % self.markers_written.len()]
     }
 
-    /// Passes a request about a transaction that the broker runs for an AMQP or STOMP client to the coordinator. Returns only whether it succeeded, because the gateway computes its epochs itself.
+    /// Passes a request about a transaction that the broker runs for an AMQP or STOMP client to the
+    /// coordinator. Returns only whether it succeeded, because the gateway computes its epochs
+    /// itself.
     async fn submit_for_gateway(
         &self,
         request: TransactionRequest,

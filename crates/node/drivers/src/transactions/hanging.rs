@@ -1,10 +1,13 @@
 //! Aborts hanging transactions: those that a partition has open, and that no coordinator will end.
 //!
-//! A recovery of `__transaction_state` can lose a transaction, and a recovery of a partition can lose its marker. The transaction would
-//! then block every reader of committed records for ever. So could a gateway's batch that arrives after its partition has forgotten the
-//! producer. Without an unclean election, only the transactions of gateways are checked.
+//! A recovery of `__transaction_state` can lose a transaction, and a recovery of a partition can
+//! lose its marker. The transaction would then block every reader of committed records for ever. So
+//! could a gateway's batch that arrives after its partition has forgotten the producer. Without an
+//! unclean election, only the transactions of gateways are checked.
 //!
-//! A coordinator adds a partition before the first record, and drops it after the marker. So a transaction hangs if its producer's state in the partition was the same before and after all coordinators said that they do not have it.
+//! A coordinator adds a partition before the first record, and drops it after the marker. So a
+//! transaction hangs if its producer's state in the partition was the same before and after all
+//! coordinators said that they do not have it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +26,14 @@ use super::driver::Transactions;
 use crate::elections::{last_truncation_epoch, unclean_election_epoch};
 use crate::requests::{FindTransactionPartitions, NODE_TIMEOUT, TopicPartition};
 
-/// The time between two checks. The coordinators are asked only about a transaction that did not change between two checks.
+/// The time between two checks. The coordinators are asked only about a transaction that did not
+/// change between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Transactions {
-    /// Periodically aborts hanging transactions, as long as the broker runs. Those are open in a partition that this node leads, have not changed between two checks, and are unknown to all coordinators.
+    /// Periodically aborts hanging transactions, as long as the broker runs. Those are open in a
+    /// partition that this node leads, have not changed between two checks, and are unknown to all
+    /// coordinators.
     pub(crate) async fn abort_hanging_transactions(self: Arc<Transactions>) {
         let mut previous_suspects = Vec::new();
         loop {
@@ -54,7 +60,8 @@ impl Transactions {
             {
                 for (partition, entry) in unchanged {
                     let topic_partition = (partition.id().topic.clone(), partition.id().index);
-                    // The log is checked again, because the transaction may have ended while the coordinators were asked.
+                    // The log is checked again, because the transaction may have ended while the
+                    // coordinators were asked.
                     if !coordinated.contains(&(entry.producer_id.0, topic_partition.clone()))
                         && producers_in_transaction(partition).contains(entry)
                     {
@@ -68,7 +75,9 @@ impl Transactions {
 
     /// Finds the open transactions that could be hanging, in the partitions that this node leads.
     ///
-    /// If an unclean election may have lost a marker or a coordinator's state, all are suspect. Otherwise only those with a reserved producer id are. The broker runs those itself for AMQP and STOMP, and their batches can arrive after the end.
+    /// If an unclean election may have lost a marker or a coordinator's state, all are suspect.
+    /// Otherwise only those with a reserved producer id are. The broker runs those itself for AMQP
+    /// and STOMP, and their batches can arrive after the end.
     fn find_suspect_transactions(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
         let Some(state_topic) = image.topic(TRANSACTION_STATE_TOPIC) else {
             return Vec::new();
@@ -98,7 +107,9 @@ impl Transactions {
         suspects
     }
 
-    /// Asks all transaction coordinators in which partitions these producers have unfinished transactions. Returns pairs of a producer id and a partition. Fails unless each coordinator responds.
+    /// Asks all transaction coordinators in which partitions these producers have unfinished
+    /// transactions. Returns pairs of a producer id and a partition. Fails unless each coordinator
+    /// responds.
     async fn fetch_coordinated_partitions(
         &self,
         producers: Vec<i64>,
@@ -127,7 +138,9 @@ impl Transactions {
         Ok(pairs)
     }
 
-    /// Lists the unfinished transactions of these producers, as pairs of a producer id and a partition. `shards` are the partitions of `__transaction_state` to search. Fails unless this node leads and has loaded all of them.
+    /// Lists the unfinished transactions of these producers, as pairs of a producer id and a
+    /// partition. `shards` are the partitions of `__transaction_state` to search. Fails unless this
+    /// node leads and has loaded all of them.
     pub(crate) async fn list_coordinated_partitions(
         &self,
         shards: &[i32],
@@ -177,7 +190,8 @@ impl Transactions {
         Ok(pairs)
     }
 
-    /// Writes an abort marker for a hanging transaction. After a failure, a later check finds the transaction again.
+    /// Writes an abort marker for a hanging transaction. After a failure, a later check finds the
+    /// transaction again.
     async fn abort_hanging(&self, topic_partition: TopicPartition, entry: &ProducerEntry) {
         let marker = TransactionMarker {
             producer_id: entry.producer_id,
@@ -201,8 +215,8 @@ impl Transactions {
     }
 }
 
-/// The producers with an open transaction in a partition. Empty while its log is closed: the first reader opens the log, and the
-/// transaction then keeps it open.
+/// The producers with an open transaction in a partition. Empty while its log is closed: the first
+/// reader opens the log, and the transaction then keeps it open.
 fn producers_in_transaction(partition: &Partition) -> Vec<ProducerEntry> {
     let mut producers = partition
         .log_if_open()

@@ -1,8 +1,8 @@
 //! Writes the end markers of transactions to their partitions, here and on other brokers.
 //!
-//! The outcome of a transaction is committed before the first marker is written. Every marker is repeated
-//! until its partition has it, or needs it no more. If this broker stops coordinating the transaction
-//! meanwhile, the next coordinator writes all markers again.
+//! The outcome of a transaction is committed before the first marker is written. Every marker is
+//! repeated until its partition has it, or needs it no more. If this broker stops coordinating the
+//! transaction meanwhile, the next coordinator writes all markers again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ pub enum MarkerError {
 }
 
 impl MarkerError {
-    /// Whether the partition needs the marker no more: its producer has gone on, or another coordinator has
-    /// ended the transaction.
+    /// Whether the partition needs the marker no more: its producer has gone on, or another
+    /// coordinator has ended the transaction.
     pub(crate) fn is_outdated(&self) -> bool {
         matches!(
             self,
@@ -58,7 +58,8 @@ impl MarkerError {
 }
 
 impl Transactions {
-    /// Writes a transaction's end marker to partitions that this broker leads, and waits until all in-sync replicas have it. Returns an outcome for each partition, in order.
+    /// Writes a transaction's end marker to partitions that this broker leads, and waits until all
+    /// in-sync replicas have it. Returns an outcome for each partition, in order.
     #[env::boxed]
     pub async fn write_markers(
         &self,
@@ -76,7 +77,8 @@ impl Transactions {
                     .replicas
                     .topic(TopicRef::Name(topic))?
                     .leader_partition(*index)?;
-                // A mirrored partition is read-only, so it has no records of this cluster's transactions.
+                // A mirrored partition is read-only, so it has no records of this cluster's
+                // transactions.
                 if replica.is_mirror() {
                     return Ok(None);
                 }
@@ -114,7 +116,8 @@ impl Transactions {
         outcomes
     }
 
-    /// Syncs the log after an abort marker, if the topic has `durability=relaxed`. If a power loss took only that marker, the producer's next commit would cover the aborted records.
+    /// Syncs the log after an abort marker, if the topic has `durability=relaxed`. If a power loss
+    /// took only that marker, the producer's next commit would cover the aborted records.
     async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerError> {
         let is_relaxed = replica.config().durability == Durability::Relaxed;
         let Some(log) = replica.log_if_open().filter(|_| is_relaxed) else {
@@ -130,7 +133,8 @@ impl Transactions {
             .map_err(|error| PartitionAppendError::Log(AppendError::Storage(error)).into())
     }
 
-    /// Appends a marker to one partition. On the offsets topic it goes through the group coordinator.
+    /// Appends a marker to one partition. On the offsets topic it goes through the group
+    /// coordinator.
     fn append_marker(
         &self,
         replica: &Arc<Partition>,
@@ -146,7 +150,8 @@ impl Transactions {
         }
     }
 
-    /// Starts a task for each transaction whose outcome the coordinator has decided, which writes its markers. Runs as long as the broker does. Only the first call does anything.
+    /// Starts a task for each transaction whose outcome the coordinator has decided, which writes
+    /// its markers. Runs as long as the broker does. Only the first call does anything.
     pub(crate) async fn run_marker_writer(self: Arc<Transactions>) {
         let Some(mut marker_writes) = self.marker_writes.lock().take() else {
             return;
@@ -164,7 +169,9 @@ impl Transactions {
         }
     }
 
-    /// Writes the markers of one decided transaction to all its partitions, and reports them to the coordinator's state machine. It first waits until the decision is committed in `shard`, the partition of `__transaction_state`.
+    /// Writes the markers of one decided transaction to all its partitions, and reports them to the
+    /// coordinator's state machine. It first waits until the decision is committed in `shard`, the
+    /// partition of `__transaction_state`.
     ///
     /// Retries until all markers are written, or this broker no longer leads that partition.
     async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<MarkerWrite>) {
@@ -258,7 +265,8 @@ impl Transactions {
         shard.is_some_and(|shard| shard.epoch() == epoch)
     }
 
-    /// Asks the leader of each partition to write a transaction's end marker, all at the same time. Returns the partitions that need it no more, and those for which this has to be repeated.
+    /// Asks the leader of each partition to write a transaction's end marker, all at the same time.
+    /// Returns the partitions that need it no more, and those for which this has to be repeated.
     async fn send_markers(
         self: &Arc<Transactions>,
         marker: TransactionMarker,
@@ -303,7 +311,8 @@ impl Transactions {
         (written, pending)
     }
 
-    /// Has `leader` write a transaction's end marker to `partitions`. Returns for each whether it no longer needs the marker.
+    /// Has `leader` write a transaction's end marker to `partitions`. Returns for each whether it
+    /// no longer needs the marker.
     async fn send_marker_to_leader(
         &self,
         leader: NodeId,

@@ -1,10 +1,11 @@
 //! Keeps two transactions of a producer apart when a recovery has lost what lay between them.
 //!
-//! Clients before version 2 use one epoch for many transactions, so only markers separate them. A partition that has lost a marker
-//! would join two transactions. A coordinator that has lost the end of one would commit the next with the old marker.
+//! Clients before version 2 use one epoch for many transactions, so only markers separate them. A
+//! partition that has lost a marker would join two transactions. A coordinator that has lost the
+//! end of one would commit the next with the old marker.
 //!
-//! So the commits of these clients record where the transaction starts in each partition. After a recovery, a marker commits only the
-//! transaction that starts there. No clock is involved.
+//! So the commits of these clients record where the transaction starts in each partition. After a
+//! recovery, a marker commits only the transaction that starts there. No clock is involved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +24,15 @@ use super::driver::Transactions;
 use crate::elections::unclean_election_epoch;
 use crate::requests::{FindOpenTransactions, NODE_TIMEOUT, OpenTransaction, TopicPartition};
 
-/// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its client has to try again.
+/// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its
+/// client has to try again.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADERS_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 impl Transactions {
-    /// Whether the producer's open transaction began before an unclean election of the partition. It may have lost records, so it must get no further record and no commit, and its client aborts it.
+    /// Whether the producer's open transaction began before an unclean election of the partition.
+    /// It may have lost records, so it must get no further record and no commit, and its client
+    /// aborts it.
     pub(super) fn spans_unclean_election(
         &self,
         partition: &Partition,
@@ -48,9 +52,12 @@ impl Transactions {
             .is_some_and(|transaction| transaction.spans_unclean_election)
     }
 
-    /// Checks a commit before it reaches the coordinator. Rejects it if one of its partitions has had an unclean election during the transaction, which may have lost records.
+    /// Checks a commit before it reaches the coordinator. Rejects it if one of its partitions has
+    /// had an unclean election during the transaction, which may have lost records.
     ///
-    /// Clients before transaction version 2 use one epoch for many transactions. For those, it also fills in where the transaction starts in each partition, so that its markers cannot commit another one.
+    /// Clients before transaction version 2 use one epoch for many transactions. For those, it also
+    /// fills in where the transaction starts in each partition, so that its markers cannot commit
+    /// another one.
     #[env::boxed]
     pub(super) async fn prepare_commit(
         &self,
@@ -67,7 +74,9 @@ impl Transactions {
                     .is_some_and(|topic| unclean_election_epoch(&image, topic.id, *index).0 > 0)
         };
 
-        // Identifies the transaction that is checked here, so that the coordinator notices if another has begun meanwhile. This default, for a coordinator that is still loading, matches none.
+        // Identifies the transaction that is checked here, so that the coordinator notices if
+        // another has begun meanwhile. This default, for a coordinator that is still loading,
+        // matches none.
         let mut checked_transaction = (u64::MAX, records::Timestamp::NONE);
         let mut stored_checksum = 0;
         if let Some(shard) = self.coordinator.shard_of(id) {
@@ -92,7 +101,8 @@ impl Transactions {
                 .await
             {
                 Some(open_transactions) => break open_transactions,
-                // A retriable error, so that the client tries again when the partitions have leaders.
+                // A retriable error, so that the client tries again when the partitions have
+                // leaders.
                 None if deadline.has_passed() => {
                     return Err(TransactionError::ConcurrentTransactions);
                 }
@@ -100,7 +110,9 @@ impl Transactions {
             }
         };
 
-        // The coordinator has summed these checksums when it added the partitions. A difference shows an election since, which may have lost all records of the transaction in a partition, or its first ones.
+        // The coordinator has summed these checksums when it added the partitions. A difference
+        // shows an election since, which may have lost all records of the transaction in a
+        // partition, or its first ones.
         let checksums = self.election_checksums(&partitions);
         let current_checksum: i64 = checksums
             .iter()
@@ -123,9 +135,12 @@ impl Transactions {
         Ok(())
     }
 
-    /// Whether the commit marker of `marker_write` would commit a different transaction of the same producer in a partition. The other transaction then gets an abort marker instead.
+    /// Whether the commit marker of `marker_write` would commit a different transaction of the same
+    /// producer in a partition. The other transaction then gets an abort marker instead.
     ///
-    /// That can happen in two ways. An unclean election of the partition has lost the end of the other transaction. Or the coordinator has lost the record that this one's markers were written (`may_be_complete`).
+    /// That can happen in two ways. An unclean election of the partition has lost the end of the
+    /// other transaction. Or the coordinator has lost the record that this one's markers were
+    /// written (`may_be_complete`).
     ///
     /// Returns `None` if the partition's leader cannot tell yet.
     pub(super) async fn would_commit_other_transaction(
@@ -148,7 +163,8 @@ impl Transactions {
         let transactions =
             Box::pin(self.fetch_open_transactions(marker_write.producer_id, partitions)).await?;
         Some(transactions.first().is_some_and(|(_, open)| {
-            // Before transaction version 2, only the start tells transactions apart. From then on, each has its own epoch, which the marker raises by one.
+            // Before transaction version 2, only the start tells transactions apart. From then on,
+            // each has its own epoch, which the marker raises by one.
             let is_same_transaction = match marker_write.version {
                 ..2 => marker_write
                     .starts
@@ -160,7 +176,8 @@ impl Transactions {
         }))
     }
 
-    /// Asks the leaders of `partitions` which transaction the producer has open in each. Leaves out the partitions without one, and deleted ones. Returns `None` unless all leaders respond.
+    /// Asks the leaders of `partitions` which transaction the producer has open in each. Leaves out
+    /// the partitions without one, and deleted ones. Returns `None` unless all leaders respond.
     async fn fetch_open_transactions(
         &self,
         producer: ProducerId,
@@ -200,7 +217,8 @@ impl Transactions {
         Some(responses?.into_iter().flatten().collect())
     }
 
-    /// The producer's open transaction in each of `partitions`, in order. Fails unless this node leads all of them.
+    /// The producer's open transaction in each of `partitions`, in order. Fails unless this node
+    /// leads all of them.
     pub(crate) async fn find_open_transactions(
         &self,
         producer: ProducerId,
@@ -232,9 +250,12 @@ impl Transactions {
         Ok(transactions)
     }
 
-    /// Those of `partitions` that have had an unclean election, each with a checksum of the last one.
+    /// Those of `partitions` that have had an unclean election, each with a checksum of the last
+    /// one.
     ///
-    /// A transaction stores the sum of these checksums. If the sum differs at its commit, there was another election. In a sum of plain epochs, a change in one partition could cancel out a change in another.
+    /// A transaction stores the sum of these checksums. If the sum differs at its commit, there was
+    /// another election. In a sum of plain epochs, a change in one partition could cancel out a
+    /// change in another.
     pub(super) fn election_checksums(
         &self,
         partitions: &[TopicPartition],
@@ -273,14 +294,16 @@ impl OpenTransaction {
     }
 }
 
-/// A producer's open transaction in `log`. `election_epoch` is the leader epoch that began with the log's last unclean election.
+/// A producer's open transaction in `log`. `election_epoch` is the leader epoch that began with the
+/// log's last unclean election.
 fn open_transaction_in(
     log: &Log,
     producer: ProducerId,
     election_epoch: LeaderEpoch,
 ) -> Option<OpenTransaction> {
     let (producer_epoch, offset) = log.open_transaction(producer)?;
-    // If the transaction's first record is deleted, use the oldest remaining record, whose epoch is no earlier.
+    // If the transaction's first record is deleted, use the oldest remaining record, whose epoch is
+    // no earlier.
     let first_epoch = log.epoch_for_offset(offset.max(log.log_start()));
     Some(OpenTransaction {
         producer_epoch: producer_epoch.0,

@@ -11,7 +11,8 @@ use crate::{Site, eventually};
 
 const ID: &str = "billing";
 
-/// The version in which a leader adds its partition to the transaction, and the one in which the client does.
+/// The version in which a leader adds its partition to the transaction, and the one in which the
+/// client does.
 const ADDED_BY_LEADER: i8 = 2;
 const ADDED_BY_CLIENT: i8 = 1;
 

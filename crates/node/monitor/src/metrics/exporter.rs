@@ -1,4 +1,5 @@
-//! The names and labels of kafka_exporter. Like that program, any one node reports the whole cluster.
+//! The names and labels of kafka_exporter. Like that program, any one node reports the whole
+//! cluster.
 
 use super::row::{Metric, Samples, Scrape, gauge};
 

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::all::all_metrics;
 use super::row::Metric;
 
-/// Builds a dashboard to import into Grafana, with a panel for each metric that declares one. `protocol_metrics` are added to the node's own.
+/// Builds a dashboard to import into Grafana, with a panel for each metric that declares one.
+/// `protocol_metrics` are added to the node's own.
 #[must_use]
 pub fn dashboard(protocol_metrics: &[&'static Metric]) -> Value {
     let metrics_with_panel = all_metrics(protocol_metrics)
@@ -35,7 +36,9 @@ fn data_source() -> Value {
     json!({ "type": "prometheus", "uid": "${source}" })
 }
 
-/// Builds the Grafana panel at position `index` of the dashboard. It shows `metric` with one line for each value of the labels `group_by`: the 99th percentile of a histogram, the rate of a counter, or the 20 highest values of a gauge.
+/// Builds the Grafana panel at position `index` of the dashboard. It shows `metric` with one line
+/// for each value of the labels `group_by`: the 99th percentile of a histogram, the rate of a
+/// counter, or the 20 highest values of a gauge.
 fn build_panel(index: usize, metric: &Metric, title: &str, group_by: &str) -> Value {
     let series = format!(r#"{}{{job="$job"}}"#, series_name(metric));
     let rate = format!("rate({series}[$__rate_interval])");
@@ -75,7 +78,8 @@ fn build_panel(index: usize, metric: &Metric, title: &str, group_by: &str) -> Va
     })
 }
 
-/// Builds a rule file for Prometheus, which reads JSON as YAML, with the alert of each metric that declares one. `protocol_metrics` are added to the node's own.
+/// Builds a rule file for Prometheus, which reads JSON as YAML, with the alert of each metric that
+/// declares one. `protocol_metrics` are added to the node's own.
 #[must_use]
 pub fn alert_rules(protocol_metrics: &[&'static Metric]) -> Value {
     let rules = all_metrics(protocol_metrics)

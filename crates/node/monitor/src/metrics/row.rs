@@ -113,7 +113,8 @@ impl Metric {
         }
     }
 
-    /// Adds a Prometheus alert rule to the metric, with the `advice` for the operator. In the PromQL `expression`, `$` stands for the metric.
+    /// Adds a Prometheus alert rule to the metric, with the `advice` for the operator. In the
+    /// PromQL `expression`, `$` stands for the metric.
     #[must_use]
     pub const fn alert(
         self,
@@ -156,7 +157,8 @@ impl Samples<'_> {
         });
     }
 
-    /// Adds a sample with labels to a histogram of durations, converted from microseconds to seconds.
+    /// Adds a sample with labels to a histogram of durations, converted from microseconds to
+    /// seconds.
     pub(super) fn add_durations(&mut self, labels: &[(&str, &str)], totals: &TimingTotals) {
         let seconds = |us: u64| {
             if us == u64::MAX {
@@ -177,7 +179,8 @@ impl Samples<'_> {
         });
     }
 
-    /// Writes one sample through `encode`, with sanitized label values. The first error is retained in `result`.
+    /// Writes one sample through `encode`, with sanitized label values. The first error is retained
+    /// in `result`.
     pub(super) fn write_sample(
         &mut self,
         labels: &[(&str, &str)],

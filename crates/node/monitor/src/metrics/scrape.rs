@@ -17,7 +17,9 @@ use crate::survey::{NodeStats, Survey};
 type TrafficCounter = fn(&ClientTraffic) -> &AtomicU64;
 
 impl Scrape {
-    /// Creates one scrape of the metrics for `caller`. `survey` is a recent snapshot of the cluster's statistics, and `view` selects the series. The broker is not exposed, so a front end can hold a scrape.
+    /// Creates one scrape of the metrics for `caller`. `survey` is a recent snapshot of the
+    /// cluster's statistics, and `view` selects the series. The broker is not exposed, so a front
+    /// end can hold a scrape.
     #[must_use]
     pub fn new(
         broker: Arc<Broker>,
@@ -41,7 +43,8 @@ impl Scrape {
         self.broker.drivers().for_each_machine(visit);
     }
 
-    /// Adds a sample for each reason why messages were deleted before one kind of `reader`, such as a share group, had got them.
+    /// Adds a sample for each reason why messages were deleted before one kind of `reader`, such as
+    /// a share group, had got them.
     pub fn add_dropped_counts(&self, out: &mut Samples<'_>, reader: ConsumerKind) {
         // A cluster without queues needs no series of zeros for them.
         let has_queues = self.broker.image().topic(SHARE_STATE_TOPIC).is_some();
@@ -58,7 +61,8 @@ impl Scrape {
             .permits(&self.caller, Action::Describe, resource)
     }
 
-    /// Whether this scrape includes what `node` leads or coordinates. The exporter's view has all nodes, the others only this one.
+    /// Whether this scrape includes what `node` leads or coordinates. The exporter's view has all
+    /// nodes, the others only this one.
     fn reports_for(&self, node: Option<i32>) -> bool {
         self.view == ScrapeView::Exporter || node == Some(self.broker.node_id().0)
     }
@@ -78,7 +82,8 @@ impl Scrape {
             .map_or(0, value)
     }
 
-    /// Returns `value`, a statistic of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
+    /// Returns `value`, a statistic of the whole cluster, on the controller and 0 elsewhere, so
+    /// that a sum over all nodes counts it once.
     pub(super) fn only_on_controller(&self, value: usize) -> usize {
         let is_controller =
             self.broker.local_node().quorum_status().leader == Some(self.broker.node_id());
@@ -122,7 +127,8 @@ impl Scrape {
         }
     }
 
-    /// Adds a sample that `value_of` takes from the traffic counters of tiered storage. A node without a bucket has no sample.
+    /// Adds a sample that `value_of` takes from the traffic counters of tiered storage. A node
+    /// without a bucket has no sample.
     pub(super) fn add_bucket_stat(
         &self,
         out: &mut Samples<'_>,
@@ -142,7 +148,8 @@ impl Scrape {
             .sum()
     }
 
-    /// Adds the sum of `counter` for each topic that has had traffic, and that the caller may describe.
+    /// Adds the sum of `counter` for each topic that has had traffic, and that the caller may
+    /// describe.
     pub(super) fn add_topic_traffic(&self, out: &mut Samples<'_>, counter: TrafficCounter) {
         for topic in self.broker.topics() {
             let sum: u64 = topic
@@ -163,7 +170,9 @@ impl Scrape {
             .filter(|topic| self.may_describe(Resource::topic(&topic.name)))
     }
 
-    /// The partitions of `topic` that this scrape reports, each with its index, its metadata and the offsets that its leader has reported. The view that imitates kafka_exporter has all. The others have those with records that this node leads.
+    /// The partitions of `topic` that this scrape reports, each with its index, its metadata and
+    /// the offsets that its leader has reported. The view that imitates kafka_exporter has all. The
+    /// others have those with records that this node leads.
     pub(super) fn reported_partitions<'a>(
         &'a self,
         topic: &'a TopicImage,
@@ -206,7 +215,8 @@ impl Scrape {
         }
     }
 
-    /// The groups that this scrape reports: those that the caller may describe and, except in the exporter's view, this node coordinates.
+    /// The groups that this scrape reports: those that the caller may describe and, except in the
+    /// exporter's view, this node coordinates.
     fn reported_groups(&self) -> impl Iterator<Item = &GroupStats> {
         let groups = self
             .survey
@@ -225,7 +235,8 @@ impl Scrape {
             .for_each(|group| out.add(&[(self.group_label(), &group.name)], value_of(group)));
     }
 
-    /// The labels and the positions of each pair of a reported consumer group and a topic that the caller may describe.
+    /// The labels and the positions of each pair of a reported consumer group and a topic that the
+    /// caller may describe.
     fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[GroupPosition])> {
         self.reported_groups().flat_map(|group| {
             let topics = group
@@ -241,7 +252,8 @@ impl Scrape {
         })
     }
 
-    /// Adds a sample for each group and topic: the sum of `value_of` over the group's positions in that topic.
+    /// Adds a sample for each group and topic: the sum of `value_of` over the group's positions in
+    /// that topic.
     pub(super) fn add_per_group_topic(
         &self,
         out: &mut Samples<'_>,

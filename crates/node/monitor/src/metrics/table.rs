@@ -215,7 +215,8 @@ fn add_request_counts(_: &Scrape, out: &mut Samples<'_>) {
         .for_each(|(api, totals)| out.add(&[("request", api.name())], totals.count));
 }
 
-/// Adds a histogram of the request durations of each Kafka API. The smallest view, `Node`, has only the APIs that carry records and offsets.
+/// Adds a histogram of the request durations of each Kafka API. The smallest view, `Node`, has only
+/// the APIs that carry records and offsets.
 fn add_request_durations(scrape: &Scrape, out: &mut Samples<'_>) {
     use ApiKey::{Fetch, OffsetCommit, Produce, ShareFetch};
     for (api, totals) in requests::totals_by_api() {
@@ -256,7 +257,8 @@ fn add_longest_memory_wait(scrape: &Scrape, out: &mut Samples<'_>) {
     out.write_sample(&[], &|encoder| encoder.encode_gauge(&seconds));
 }
 
-/// Adds the recent sync time of each log directory in seconds, or how long its disk has been stalled if that is longer.
+/// Adds the recent sync time of each log directory in seconds, or how long its disk has been
+/// stalled if that is longer.
 fn add_sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
     let now = scrape.broker.env().clock.monotonic();
     for dir in scrape.broker.log_dirs().dirs() {
@@ -271,7 +273,9 @@ fn add_sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// Adds the number of dead letters that are neither redriven nor discarded, for each dead-letter topic. The leader of a topic's first partition reports for all its partitions, so that a sum over the nodes counts each once.
+/// Adds the number of dead letters that are neither redriven nor discarded, for each dead-letter
+/// topic. The leader of a topic's first partition reports for all its partitions, so that a sum
+/// over the nodes counts each once.
 fn add_open_dead_letters(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.visible_topics() {
         if let Some(count) = scrape.survey.topic(topic.id).open_dead_letters
@@ -284,7 +288,8 @@ fn add_open_dead_letters(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// Adds the size on disk of each topic, summed over the partitions that this scrape reports. Leaves out empty topics.
+/// Adds the size on disk of each topic, summed over the partitions that this scrape reports. Leaves
+/// out empty topics.
 fn add_topic_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.visible_topics() {
         let bytes: u64 = scrape
@@ -297,7 +302,8 @@ fn add_topic_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// Adds the size in tiered storage of each topic, summed over the partitions that this scrape reports. Leaves out topics without any.
+/// Adds the size in tiered storage of each topic, summed over the partitions that this scrape
+/// reports. Leaves out topics without any.
 fn add_bucket_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.visible_topics() {
         let bytes: u64 = scrape
@@ -310,7 +316,8 @@ fn add_bucket_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// Adds a sample for each reported partition: 1 if `compare` is true of its number of in-sync replicas and its `min.insync.replicas`, and otherwise 0.
+/// Adds a sample for each reported partition: 1 if `compare` is true of its number of in-sync
+/// replicas and its `min.insync.replicas`, and otherwise 0.
 fn add_isr_comparison(scrape: &Scrape, out: &mut Samples<'_>, compare: fn(&usize, &usize) -> bool) {
     for topic in scrape.visible_topics() {
         let Ok(config) = scrape

@@ -1,4 +1,5 @@
-//! Applies changes of existing partitions: new roles, and replicas that come, go or change their log directory.
+//! Applies changes of existing partitions: new roles, and replicas that come, go or change their
+//! log directory.
 //!
 //! Files are deleted only if the metadata knows their topic id and has the records somewhere else.
 
@@ -15,9 +16,12 @@ use crate::moves::PendingSwitch;
 use crate::topic_table::{ReplicaLocation, TopicRef};
 
 impl MetadataApplier {
-    /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one topic. Updates a local replica in place if it stays in its log directory. Otherwise closes it, and opens or deletes it as the metadata says.
+    /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one
+    /// topic. Updates a local replica in place if it stays in its log directory. Otherwise closes
+    /// it, and opens or deletes it as the metadata says.
     ///
-    /// `pending_switch` is the replica, if any, that has stopped serving to finish a move between log directories.
+    /// `pending_switch` is the replica, if any, that has stopped serving to finish a move between
+    /// log directories.
     pub(super) fn apply_partition_changes(
         &self,
         topic_image: &TopicImage,
@@ -50,7 +54,8 @@ impl MetadataApplier {
                     let is_this_replica = |(replica, _): &mut (Arc<Partition>, _)| {
                         Arc::ptr_eq(replica, local_replica)
                     };
-                    // A replica whose move has failed is opened again in its old directory. A leader has to wait for a new epoch first.
+                    // A replica whose move has failed is opened again in its old directory. A
+                    // leader has to wait for a new epoch first.
                     let awaits_epoch = partition.leader == Some(self.node.id)
                         && partition.leader_epoch < local_replica.leader_epoch();
                     let stays_open = !local_replica.is_stopped()
@@ -108,10 +113,12 @@ impl MetadataApplier {
             locations_changed = true;
         }
 
-        // The topic still has the replicas that have resigned, so that their coordinators resign too.
+        // The topic still has the replicas that have resigned, so that their coordinators resign
+        // too.
         self.observer.on_topic_changed(&topic);
         if locations_changed {
-            // The unused copies are deleted before clients append again, so that a crash leaves only equal copies.
+            // The unused copies are deleted before clients append again, so that a crash leaves
+            // only equal copies.
             for (storage, partition_index) in old_copies {
                 if !self.is_assigned_to_dir(&storage, topic_image, partition_index) {
                     self.delete_replica_files(&storage, topic_image, partition_index);
@@ -123,7 +130,11 @@ impl MetadataApplier {
         }
     }
 
-    /// Decides which replication traffic of a partition is throttled: to which out-of-sync followers this node sends at a limited rate, and whether it fetches at a limited rate itself. That applies to replicas that a reassignment adds, and to those in the topic's lists of throttled replicas. None is throttled while too few replicas are in sync to accept writes.
+    /// Decides which replication traffic of a partition is throttled: to which out-of-sync
+    /// followers this node sends at a limited rate, and whether it fetches at a limited rate
+    /// itself. That applies to replicas that a reassignment adds, and to those in the topic's lists
+    /// of throttled replicas. None is throttled while too few replicas are in sync to accept
+    /// writes.
     pub(super) fn replication_throttle(
         &self,
         topic: &TopicImage,
@@ -173,7 +184,8 @@ impl MetadataApplier {
         }
     }
 
-    /// Whether the metadata assigns a replica of the partition to this node, and to the log directory `storage`.
+    /// Whether the metadata assigns a replica of the partition to this node, and to the log
+    /// directory `storage`.
     fn is_assigned_to_dir(
         &self,
         storage: &Arc<Storage>,
@@ -190,7 +202,8 @@ impl MetadataApplier {
                 .is_some_and(|assigned_dir| Arc::ptr_eq(assigned_dir, storage))
     }
 
-    /// Deletes a replica's files from one log directory, after quarantining records that may exist nowhere else. Logs a failure.
+    /// Deletes a replica's files from one log directory, after quarantining records that may exist
+    /// nowhere else. Logs a failure.
     pub(super) fn delete_replica_files(
         &self,
         storage: &Storage,
@@ -221,7 +234,8 @@ impl MetadataApplier {
         }
     }
 
-    /// Whether this node's replica was dropped to be copied from scratch while at most one other is in sync, so that its old files are the only spare copy.
+    /// Whether this node's replica was dropped to be copied from scratch while at most one other is
+    /// in sync, so that its old files are the only spare copy.
     fn is_last_spare_copy(&self, topic: &TopicImage, partition_index: i32) -> bool {
         let Some(partition) = topic.partition(partition_index) else {
             return false;
@@ -231,7 +245,8 @@ impl MetadataApplier {
             && partition.isr.len() < 2
     }
 
-    /// Whether this node is to have a replica of the partition once any reassignment is complete, and is not in the in-sync set yet.
+    /// Whether this node is to have a replica of the partition once any reassignment is complete,
+    /// and is not in the in-sync set yet.
     fn is_awaiting_new_copy(&self, topic: &TopicImage, partition_index: i32) -> bool {
         let Some(partition) = topic.partition(partition_index) else {
             return false;
@@ -242,7 +257,8 @@ impl MetadataApplier {
         replicas.contains(&self.node.id) && !partition.isr.contains(&self.node.id)
     }
 
-    /// Deletes the old files that replicas have kept while they were copied from scratch, once the new copy is in sync or no longer assigned.
+    /// Deletes the old files that replicas have kept while they were copied from scratch, once the
+    /// new copy is in sync or no longer assigned.
     pub(super) fn delete_replaced_files(&self, image: &Image) {
         let is_obsolete = |topic_id, partition_index| {
             image
@@ -256,7 +272,9 @@ impl MetadataApplier {
         }
     }
 
-    /// Before the files of a replica that was reassigned to another node are deleted: moves its records to a quarantine directory if it has missed an unclean election. They may be the only copy of what that election discarded.
+    /// Before the files of a replica that was reassigned to another node are deleted: moves its
+    /// records to a quarantine directory if it has missed an unclean election. They may be the only
+    /// copy of what that election discarded.
     fn quarantine_if_diverged(
         &self,
         storage: &Storage,
@@ -291,7 +309,9 @@ impl MetadataApplier {
         Ok(())
     }
 
-    /// At startup, deletes the files of replicas that the metadata does not have in that log directory: those that were reassigned while this node was down, and second copies that a crash has left. Only warns if the records may exist nowhere else.
+    /// At startup, deletes the files of replicas that the metadata does not have in that log
+    /// directory: those that were reassigned while this node was down, and second copies that a
+    /// crash has left. Only warns if the records may exist nowhere else.
     pub(super) fn delete_misplaced_replicas(&self, image: &Image) {
         for storage in self.replicas.log_dirs.online() {
             for (topic_id, partition_index) in storage.dir.stored_partitions() {
@@ -311,7 +331,8 @@ impl MetadataApplier {
                         .topics
                         .topic(TopicRef::Id(topic.id))
                         .and_then(|topic| topic.replica(partition_index));
-                    // An interrupted move leaves two equal copies. A copy that differs may be one that an operator has put there.
+                    // An interrupted move leaves two equal copies. A copy that differs may be one
+                    // that an operator has put there.
                     let log = replica.and_then(|replica| replica.log().ok());
                     log.is_some_and(|log| {
                         storage.dir.is_absent_or_ends_at(

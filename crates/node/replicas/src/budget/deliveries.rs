@@ -1,12 +1,14 @@
 //! Limits the memory of messages on their way from a log to the socket of a consumer.
 //!
-//! The size of a read is not known in advance, so a consumer reads first. If there is no memory for the result, it drops the result,
-//! waits in a queue, and reads again. Small results never wait. A read has to leave an eighth of the pool to others if it is large,
-//! another eighth if its user already holds much of that topic, and a third if its user holds half of the pool. So consumers that have
-//! stopped reading hold up only consumers like them. The bytes that they wait for count as held, so only a few of a large group of them
-//! queue in front of other users.
+//! The size of a read is not known in advance, so a consumer reads first. If there is no memory for
+//! the result, it drops the result, waits in a queue, and reads again. Small results never wait. A
+//! read has to leave an eighth of the pool to others if it is large, another eighth if its user
+//! already holds much of that topic, and a third if its user holds half of the pool. So consumers
+//! that have stopped reading hold up only consumers like them. The bytes that they wait for count
+//! as held, so only a few of a large group of them queue in front of other users.
 //!
-//! Invariant: a waiter is counted before it reads `used`, and bytes are returned before the waiters are read. So no wake-up is lost.
+//! Invariant: a waiter is counted before it reads `used`, and bytes are returned before the waiters
+//! are read. So no wake-up is lost.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -26,9 +28,11 @@ const LARGE_READ_THRESHOLD_BYTES: usize = 288 << 10;
 /// Connections send a larger payload without a copy, so it can outlive the records after it.
 const COPIED_PAYLOAD_BYTES_MAX: usize = 8 << 10;
 
-/// The number of wait queues. A read waits in the queue whose index is the number of eighths of the pool that it has to leave free.
+/// The number of wait queues. A read waits in the queue whose index is the number of eighths of the
+/// pool that it has to leave free.
 const WAIT_QUEUE_COUNT: usize = 4;
-/// The number of hash buckets in `used_by_owner` for users, and again for pairs of a user and a topic.
+/// The number of hash buckets in `used_by_owner` for users, and again for pairs of a user and a
+/// topic.
 const OWNER_BUCKET_COUNT: usize = 509;
 
 /// A memory pool for the messages of all consumers of a node. Clones share it.
@@ -39,9 +43,11 @@ pub struct Deliveries(Arc<DeliveryPoolState>);
 struct DeliveryPoolState {
     capacity: usize,
     used_bytes: AtomicUsize,
-    /// The bytes that are used or waited for, by the hash of a user, and by the hash of a user and a topic.
+    /// The bytes that are used or waited for, by the hash of a user, and by the hash of a user and
+    /// a topic.
     used_by_owner: Vec<AtomicUsize>,
-    /// The length of each wait queue. Its index is the number of eighths of the pool that its reads leave free.
+    /// The length of each wait queue. Its index is the number of eighths of the pool that its reads
+    /// leave free.
     queue_lengths: [AtomicUsize; WAIT_QUEUE_COUNT],
     wait_queues: Mutex<WaitQueues>,
 }
@@ -73,7 +79,8 @@ pub struct DeliveryReservation {
     /// Its position in a wait queue, while it waits.
     ticket: Option<QueueTicket>,
     is_urgent: bool,
-    /// The indexes of its two counters in [`DeliveryPoolState::used_by_owner`]: that of its user, and that of its user and topic.
+    /// The indexes of its two counters in [`DeliveryPoolState::used_by_owner`]: that of its user,
+    /// and that of its user and topic.
     owner_buckets: Option<[usize; 2]>,
 }
 
@@ -114,7 +121,8 @@ impl Deliveries {
         }
     }
 
-    /// Creates a reservation of zero bytes for what a user reads from a topic. Its bytes are also charged to that user, and to the pair of user and topic.
+    /// Creates a reservation of zero bytes for what a user reads from a topic. Its bytes are also
+    /// charged to that user, and to the pair of user and topic.
     #[must_use]
     pub fn new_reservation_for(&self, principal: &str, topic: &str) -> DeliveryReservation {
         let mut reservation = self.new_reservation();
@@ -153,7 +161,9 @@ impl Deliveries {
         Bytes::from_owner(ReservedBytes(bytes, Arc::new(reservation)))
     }
 
-    /// Copies a reply, which can neither wait nor be read again, and charges the copy to the pool. Returns `None` if there is no memory for it. A small reply may overrun the pool up to twice its size. So may one that `is_first`, whose client has taken all earlier replies.
+    /// Copies a reply, which can neither wait nor be read again, and charges the copy to the pool.
+    /// Returns `None` if there is no memory for it. A small reply may overrun the pool up to twice
+    /// its size. So may one that `is_first`, whose client has taken all earlier replies.
     #[must_use]
     pub fn try_copy_reply(&self, reply: &[u8], is_first: bool) -> Option<Bytes> {
         let may_overrun = is_first || reply.len() <= SMALL_DELIVERY_BYTES_MAX;
@@ -197,7 +207,8 @@ impl Deliveries {
         self.used_bytes() / 2 > self.0.capacity
     }
 
-    /// Whether a read from this wait queue may proceed. The index of a queue is the number of eighths of the pool that its reads leave free.
+    /// Whether a read from this wait queue may proceed. The index of a queue is the number of
+    /// eighths of the pool that its reads leave free.
     fn has_memory_for_queue(&self, queue_index: usize) -> bool {
         self.used_bytes() <= self.0.capacity - queue_index * (self.0.capacity / 8)
     }
@@ -231,7 +242,8 @@ impl DeliveryReservation {
         self.pending_bytes > 0
     }
 
-    /// Sets the size of this reservation, even if that overruns the pool. Wakes waiting reads if it shrinks.
+    /// Sets the size of this reservation, even if that overruns the pool. Wakes waiting reads if it
+    /// shrinks.
     pub fn force_resize(&mut self, bytes: usize) {
         let previous_bytes = std::mem::replace(&mut self.bytes, bytes);
         if bytes != previous_bytes {
@@ -247,7 +259,9 @@ impl DeliveryReservation {
         }
     }
 
-    /// Sets the size of this reservation if the pool has memory and nobody waits in the same queue. Shrinking and small sizes always succeed. Returns whether it did. If not, [`DeliveryReservation::wait_for_memory`] waits for these bytes.
+    /// Sets the size of this reservation if the pool has memory and nobody waits in the same queue.
+    /// Shrinking and small sizes always succeed. Returns whether it did. If not,
+    /// [`DeliveryReservation::wait_for_memory`] waits for these bytes.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
         let queue_index = self.queue_index_for(bytes);
         let fits = bytes <= self.bytes.max(SMALL_DELIVERY_BYTES_MAX)
@@ -260,7 +274,9 @@ impl DeliveryReservation {
         fits
     }
 
-    /// Charges the records of a read to the memory pool until they are dropped, which has to happen in their order. Returns false if there is no memory. The caller then drops the records, waits with [`DeliveryReservation::wait_for_memory`], and reads again.
+    /// Charges the records of a read to the memory pool until they are dropped, which has to happen
+    /// in their order. Returns false if there is no memory. The caller then drops the records,
+    /// waits with [`DeliveryReservation::wait_for_memory`], and reads again.
     pub fn try_attach_to<T>(
         &mut self,
         items: &mut [T],
@@ -281,7 +297,8 @@ impl DeliveryReservation {
             shared_reservation.bytes = std::mem::take(&mut self.bytes);
             shared_reservation.owner_buckets = self.owner_buckets;
             let shared_reservation = Arc::new(shared_reservation);
-            // The last payload carries the reservation. So do large ones, which a connection sends without a copy, so that they can outlive the last.
+            // The last payload carries the reservation. So do large ones, which a connection sends
+            // without a copy, so that they can outlive the last.
             let large_payloads = others
                 .iter_mut()
                 .map(&payload_of)
@@ -296,12 +313,15 @@ impl DeliveryReservation {
         true
     }
 
-    /// Waits until the bytes that were last rejected are reserved. The position in the queue is retained if the future is dropped.
+    /// Waits until the bytes that were last rejected are reserved. The position in the queue is
+    /// retained if the future is dropped.
     pub async fn wait_for_memory(&mut self) {
         poll_fn(|context| self.poll_memory(context)).await;
     }
 
-    /// Reserves the bytes that were last rejected, once this reservation is first in its wait queue and the pool has memory. Joins the queue on the first poll. Ready at once if nothing was rejected.
+    /// Reserves the bytes that were last rejected, once this reservation is first in its wait queue
+    /// and the pool has memory. Joins the queue on the first poll. Ready at once if nothing was
+    /// rejected.
     pub fn poll_memory(&mut self, context: &Context<'_>) -> Poll<()> {
         if self.pending_bytes == 0 {
             return Poll::Ready(());
@@ -315,7 +335,8 @@ impl DeliveryReservation {
             let ticket = self.ticket.unwrap_or_else(|| {
                 let queue_index = self.queue_index_for(self.pending_bytes);
                 self.pool.0.queue_lengths[queue_index].fetch_add(1, SeqCst);
-                // Bytes that a user waits for count as used, so that few of its reads queue in front of other users.
+                // Bytes that a user waits for count as used, so that few of its reads queue in
+                // front of other users.
                 self.charge_owner(self.pending_bytes);
                 *last_sequence += 1;
                 QueueTicket {
@@ -356,14 +377,17 @@ impl DeliveryReservation {
         }
     }
 
-    /// Adds `bytes` to the counters of this reservation's user and topic. The sum wraps, so `bytes` can stand for a negative number.
+    /// Adds `bytes` to the counters of this reservation's user and topic. The sum wraps, so `bytes`
+    /// can stand for a negative number.
     fn charge_owner(&self, bytes: usize) {
         for index in self.owner_buckets.into_iter().flatten() {
             self.pool.0.used_by_owner[index].fetch_add(bytes, Relaxed);
         }
     }
 
-    /// The index of the wait queue for a read of `bytes`. A higher index has to leave more of the pool free. It rises by one each for a large read, a user that holds over half of the pool, and a user that holds over a sixteenth of it in this topic.
+    /// The index of the wait queue for a read of `bytes`. A higher index has to leave more of the
+    /// pool free. It rises by one each for a large read, a user that holds over half of the pool,
+    /// and a user that holds over a sixteenth of it in this topic.
     fn queue_index_for(&self, bytes: usize) -> usize {
         let DeliveryPoolState {
             capacity,

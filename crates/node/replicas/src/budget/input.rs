@@ -1,9 +1,10 @@
-//! Keeps the memory of what one connection receives within the budget, and decides when a loan from the reserve ends.
+//! Keeps the memory of what one connection receives within the budget, and decides when a loan from
+//! the reserve ends.
 //!
-//! A connection reads first and reserves afterwards, so it may hold one read beyond its reservation. Its loan
-//! therefore ends once a message is complete, and the rest fits into one read beside what it holds
-//! of the general pool. The next message queues like any other. A connection whose messages
-//! overlap keeps the loan, until they fit into the general pool.
+//! A connection reads first and reserves afterwards, so it may hold one read beyond its
+//! reservation. Its loan therefore ends once a message is complete, and the rest fits into one read
+//! beside what it holds of the general pool. The next message queues like any other. A connection
+//! whose messages overlap keeps the loan, until they fit into the general pool.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -45,7 +46,8 @@ impl InputUsage {
     }
 }
 
-/// Charges the input that one connection has received to the memory budget. It allocates nothing while the connection holds little.
+/// Charges the input that one connection has received to the memory budget. It allocates nothing
+/// while the connection holds little.
 #[derive(Debug, Default)]
 pub struct InputAccount {
     active: Option<Box<ActiveAccount>>,
@@ -86,7 +88,8 @@ impl InputAccount {
         }
     }
 
-    /// Waits until the memory budget covers the input that the connection holds. The connection may then read from its socket once. A few kilobytes are not charged.
+    /// Waits until the memory budget covers the input that the connection holds. The connection may
+    /// then read from its socket once. A few kilobytes are not charged.
     pub fn poll_reserve(
         &mut self,
         context: &mut Context<'_>,
@@ -130,14 +133,17 @@ impl InputAccount {
         }
     }
 
-    /// Stops waiting for memory, so that a connection that has stopped reading does not hold up those behind it.
+    /// Stops waiting for memory, so that a connection that has stopped reading does not hold up
+    /// those behind it.
     pub fn leave_queue(&mut self) {
         if let Some(account) = &mut self.active {
             account.reservation.leave_queue();
         }
     }
 
-    /// Checks that the peer makes progress while its input holds memory. Fails if it is too slow while others wait for memory; the connection then has to close. See [`RequestReservation::poll_peer_progress`].
+    /// Checks that the peer makes progress while its input holds memory. Fails if it is too slow
+    /// while others wait for memory; the connection then has to close. See
+    /// [`RequestReservation::poll_peer_progress`].
     pub fn poll_peer_progress(
         &mut self,
         context: &mut Context<'_>,
@@ -171,7 +177,9 @@ impl InputAccount {
 }
 
 impl ActiveAccount {
-    /// Decides whether the connection keeps its loan: the memory that it has borrowed from the budget's reserve to finish receiving a message. The loan ends once a message is complete, unless the unfinished input exceeds the unborrowed memory by more than one read.
+    /// Decides whether the connection keeps its loan: the memory that it has borrowed from the
+    /// budget's reserve to finish receiving a message. The loan ends once a message is complete,
+    /// unless the unfinished input exceeds the unborrowed memory by more than one read.
     fn update_loan(&mut self, usage: InputUsage) {
         let previous_partial_bytes =
             std::mem::replace(&mut self.partial_bytes, usage.partial_bytes);
@@ -180,7 +188,8 @@ impl ActiveAccount {
             return;
         }
 
-        // The partial bytes shrink when the frames of a message are assembled. A frame that leaves them unchanged was a message by itself.
+        // The partial bytes shrink when the frames of a message are assembled. A frame that leaves
+        // them unchanged was a message by itself.
         let has_assembled_message = usage.partial_bytes < previous_partial_bytes;
         let has_completed_message = has_assembled_message
             || (has_new_frame && usage.partial_bytes == previous_partial_bytes)

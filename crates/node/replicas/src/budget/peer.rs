@@ -59,7 +59,9 @@ impl PeerWatch {
         self.overdue_loan_time = Duration::ZERO;
     }
 
-    /// Records one check of the peer. Its stall time is reset if it has sent or read, whichever is awaited, at least `bytes_min` since its last progress. Otherwise the stall time grows by one period.
+    /// Records one check of the peer. Its stall time is reset if it has sent or read, whichever is
+    /// awaited, at least `bytes_min` since its last progress. Otherwise the stall time grows by one
+    /// period.
     pub fn check_progress(&mut self, socket: Option<&Socket>, bytes_min: u64) {
         // The socket also counts the bytes that TLS or a WebSocket has not passed on yet.
         let transferred_bytes = match (self.awaited, socket.map(Socket::traffic)) {

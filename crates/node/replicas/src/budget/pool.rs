@@ -13,7 +13,8 @@ use security::Caller;
 use super::deliveries::Deliveries;
 use super::users::{MemoryWaitStats, QueueRank, QuotaOwner, RequestQueues, SizeClass, UserTable};
 
-/// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
+/// How many users' wait queues are examined whenever bytes are returned. The others wait until they
+/// have moved up.
 const EXAMINED_QUEUES_MAX: usize = 16;
 
 /// The small-request reserve is this fraction of the budget, and comes on top of it.
@@ -42,7 +43,8 @@ pub(super) struct BudgetState {
 /// The parts of the memory budget that one lock guards.
 #[derive(Debug)]
 pub(super) struct MemoryPool {
-    /// Bytes of the general pool that any request may take; negative while responses exceed the budget.
+    /// Bytes of the general pool that any request may take; negative while responses exceed the
+    /// budget.
     pub(super) general_free: i64,
     /// Bytes of the reserve, which finishes half-received requests, that are not borrowed.
     pub(super) reserve_free: i64,
@@ -60,7 +62,8 @@ pub(super) struct MemoryPool {
     blocked: BlockedConnections,
 }
 
-/// The connections that wait for responses to free memory: those without unsent responses, and those with some.
+/// The connections that wait for responses to free memory: those without unsent responses, and
+/// those with some.
 #[derive(Debug, Default)]
 struct BlockedConnections {
     without_responses: BTreeMap<u64, Waker>,
@@ -97,14 +100,17 @@ pub struct ResponseAccount {
 type ReadyWakers = [Option<Waker>; 3];
 
 impl Budget {
-    /// Creates a budget of `total` bytes for requests of up to `request_max` bytes each. Requests of other brokers get a separate budget of an eighth of that.
+    /// Creates a budget of `total` bytes for requests of up to `request_max` bytes each. Requests
+    /// of other brokers get a separate budget of an eighth of that.
     #[must_use]
     pub fn new(total: usize, request_max: usize) -> Budget {
         let inter_broker_budget = Budget::build(total / 8, request_max, None);
         Budget::build(total, request_max, Some(inter_broker_budget))
     }
 
-    /// Divides `total` bytes into a general pool and a reserve, which finishes half-received requests when the pool is used up. The reserve fits the largest request, but takes at most half of the budget.
+    /// Divides `total` bytes into a general pool and a reserve, which finishes half-received
+    /// requests when the pool is used up. The reserve fits the largest request, but takes at most
+    /// half of the budget.
     fn build(total: usize, request_max: usize, inter_broker_budget: Option<Budget>) -> Budget {
         let deliveries = Deliveries::new(total / 2);
         let dispatched_messages = Deliveries::new(total / 8);
@@ -138,7 +144,8 @@ impl Budget {
     }
 
     /// The budget for the requests of other nodes. A client's message keeps its memory until the
-    /// leader has stored it. If it needed the same budget there, two nodes could wait for each other.
+    /// leader has stored it. If it needed the same budget there, two nodes could wait for each
+    /// other.
     #[must_use]
     pub fn inter_broker(&self) -> &Budget {
         self.0.inter_broker_budget.as_ref().unwrap_or(self)
@@ -158,7 +165,8 @@ impl Budget {
         self.response_account_for(QuotaOwner::default())
     }
 
-    /// Creates an empty account for a connection's responses, which counts against the per-user limit of `quota_owner`.
+    /// Creates an empty account for a connection's responses, which counts against the per-user
+    /// limit of `quota_owner`.
     #[must_use]
     pub fn response_account_for(&self, quota_owner: QuotaOwner) -> ResponseAccount {
         ResponseAccount {
@@ -175,14 +183,16 @@ impl Budget {
         &self.0.deliveries
     }
 
-    /// The memory pool for messages that queues have dispatched, until the consumer's node has them. If they shared the pool of
-    /// [`Budget::deliveries`], two nodes could wait for each other.
+    /// The memory pool for messages that queues have dispatched, until the consumer's node has
+    /// them. If they shared the pool of [`Budget::deliveries`], two nodes could wait for each
+    /// other.
     #[must_use]
     pub fn dispatch_pool(&self) -> &Deliveries {
         &self.0.dispatched_messages
     }
 
-    /// A new memory pool for messages that wait for the connection to one other node, so that a node that hangs holds up no other.
+    /// A new memory pool for messages that wait for the connection to one other node, so that a
+    /// node that hangs holds up no other.
     #[must_use]
     pub fn new_relay_pool(&self) -> Deliveries {
         Deliveries::new(usize::try_from(self.0.total / 16).unwrap_or(0))
@@ -218,7 +228,8 @@ impl Budget {
         !self.may_start_request(ResponseBacklog::Unsent)
     }
 
-    /// Whether unsent responses leave enough memory for a connection to start a request. They may hold half of the budget if that connection has some itself, and otherwise all of it.
+    /// Whether unsent responses leave enough memory for a connection to start a request. They may
+    /// hold half of the budget if that connection has some itself, and otherwise all of it.
     fn may_start_request(&self, backlog: ResponseBacklog) -> bool {
         let limit = match backlog {
             ResponseBacklog::Unsent => self.0.total / 2,
@@ -246,7 +257,8 @@ impl Budget {
         usize::try_from(general_pool_size / 2).unwrap_or(0)
     }
 
-    /// Runs `update` with the locked memory pool and the counter of response bytes. Then releases the lock, and wakes the waiters that can now proceed.
+    /// Runs `update` with the locked memory pool and the counter of response bytes. Then releases
+    /// the lock, and wakes the waiters that can now proceed.
     pub(super) fn update_pool<T>(
         &self,
         update: impl FnOnce(&mut MemoryPool, &AtomicI64) -> T,
@@ -264,7 +276,9 @@ impl Budget {
 }
 
 impl MemoryPool {
-    /// The wakers of the waiters that can proceed: the first queued request for which there is memory, and the first blocked connection with and without unsent responses, if it may start a request.
+    /// The wakers of the waiters that can proceed: the first queued request for which there is
+    /// memory, and the first blocked connection with and without unsent responses, if it may start
+    /// a request.
     fn ready_wakers(&self, budget: &Budget) -> ReadyWakers {
         let request_waker = if self.request_queues.is_empty() {
             None
@@ -305,14 +319,19 @@ impl MemoryPool {
             })
     }
 
-    /// The bytes of the general pool that requests may take, which is what messages for consumers leave of it.
+    /// The bytes of the general pool that requests may take, which is what messages for consumers
+    /// leave of it.
     pub(super) fn available_bytes(&self) -> i64 {
         self.general_free - saturating_i64(self.deliveries.used_bytes())
     }
 
-    /// Chooses the part of the budget that provides memory for a request; `None` if the request has to wait.
+    /// Chooses the part of the budget that provides memory for a request; `None` if the request has
+    /// to wait.
     ///
-    /// The general pool provides the `extra_bytes` that are needed now, within the user's limit. Otherwise the reserve lends all `remaining_bytes` of the request, if its `rank` in the wait queues allows that. A request larger than the reserve may borrow when nobody else does. One priority request at a time may overdraw the reserve, so that some request can always finish.
+    /// The general pool provides the `extra_bytes` that are needed now, within the user's limit.
+    /// Otherwise the reserve lends all `remaining_bytes` of the request, if its `rank` in the wait
+    /// queues allows that. A request larger than the reserve may borrow when nobody else does. One
+    /// priority request at a time may overdraw the reserve, so that some request can always finish.
     pub(super) fn choose_source(
         &self,
         quota_owner: &QuotaOwner,
@@ -343,7 +362,8 @@ impl MemoryPool {
 }
 
 impl ResponseAccount {
-    /// Sets the size of the connection's unsent responses, even beyond the budget: they are in memory already.
+    /// Sets the size of the connection's unsent responses, even beyond the budget: they are in
+    /// memory already.
     pub fn set_bytes(&mut self, bytes: usize) {
         let added_bytes = saturating_i64(bytes) - self.bytes;
         if added_bytes == 0 {
@@ -357,7 +377,9 @@ impl ResponseAccount {
         });
     }
 
-    /// Waits until unsent responses leave enough of the memory budget for this connection to start a request. `bytes` is the size of its own unsent responses. Each connection that passes wakes the next, so they proceed one by one while there is memory.
+    /// Waits until unsent responses leave enough of the memory budget for this connection to start
+    /// a request. `bytes` is the size of its own unsent responses. Each connection that passes
+    /// wakes the next, so they proceed one by one while there is memory.
     pub fn poll_start_request(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
         if self.ticket.is_none() && !self.budget.has_response_pressure() {
             return Poll::Ready(());
@@ -388,7 +410,8 @@ impl ResponseAccount {
                 None => pool.next_sequence(),
             };
 
-            // A user above its limit waits as if the responses of its other connections were this one's.
+            // A user above its limit waits as if the responses of its other connections were this
+            // one's.
             let backlog = if *bytes > 0 || is_at_user_limit {
                 ResponseBacklog::Unsent
             } else {

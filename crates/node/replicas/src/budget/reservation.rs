@@ -1,7 +1,9 @@
-//! The bytes that one connection has reserved for its requests, and its position in the wait queue for more.
+//! The bytes that one connection has reserved for its requests, and its position in the wait queue
+//! for more.
 //!
-//! Invariant: a reservation never waits in an ordinary queue with a loan that only further input can free.
-//! Either it is finishing a message, and waits in the priority queue, or the loan covers only complete requests.
+//! Invariant: a reservation never waits in an ordinary queue with a loan that only further input
+//! can free. Either it is finishing a message, and waits in the priority queue, or the loan covers
+//! only complete requests.
 
 mod stalls;
 
@@ -31,19 +33,22 @@ pub struct RequestReservation {
     has_overdraft: bool,
     /// The peer has closed the connection, so all that is left to read is in the socket.
     is_peer_closed: bool,
-    /// This is the one reservation that may skip the queue to read what its closed peer has left in the socket.
+    /// This is the one reservation that may skip the queue to read what its closed peer has left in
+    /// the socket.
     is_draining: bool,
     peer_watch: Option<Box<PeerWatch>>,
 }
 
 impl Budget {
-    /// Creates a reservation of zero bytes for a connection's requests, which is charged to no user.
+    /// Creates a reservation of zero bytes for a connection's requests, which is charged to no
+    /// user.
     #[must_use]
     pub fn request_reservation(&self) -> RequestReservation {
         self.request_reservation_for(QuotaOwner::default())
     }
 
-    /// Creates a reservation of zero bytes for a connection's requests, which counts against the per-user limit of `quota_owner`.
+    /// Creates a reservation of zero bytes for a connection's requests, which counts against the
+    /// per-user limit of `quota_owner`.
     #[must_use]
     pub fn request_reservation_for(&self, quota_owner: QuotaOwner) -> RequestReservation {
         RequestReservation::new(self.clone(), quota_owner)
@@ -77,9 +82,12 @@ impl RequestReservation {
         }
     }
 
-    /// Grows this reservation to at least `bytes`, or queues until there is memory. `request_bytes` is the size of the complete request. A request that had to wait gets enough for all of it, so that it waits only once.
+    /// Grows this reservation to at least `bytes`, or queues until there is memory. `request_bytes`
+    /// is the size of the complete request. A request that had to wait gets enough for all of it,
+    /// so that it waits only once.
     ///
-    /// The memory comes from the general pool. If that is used up, it is borrowed from a reserve that exists to finish half-received requests.
+    /// The memory comes from the general pool. If that is used up, it is borrowed from a reserve
+    /// that exists to finish half-received requests.
     pub fn poll_reserve(
         &mut self,
         context: &mut Context<'_>,
@@ -129,11 +137,13 @@ impl RequestReservation {
                 && rank.is_some()
                 && pool.small_reserve_free >= remaining_bytes;
             let source = source.or(fits_small_reserve.then_some(MemorySource::SmallReserve));
-            // Those in front in the queue wait for this reservation's overdraft, so it must not wait for them.
+            // Those in front in the queue wait for this reservation's overdraft, so it must not
+            // wait for them.
             let overdraft = (self.is_finishing_message && self.has_overdraft)
                 .then_some(MemorySource::Overdraft);
             let mut source = source.or(overdraft);
-            // The socket of a closed peer may still hold complete messages. One such connection at a time skips the queue to read them.
+            // The socket of a closed peer may still hold complete messages. One such connection at
+            // a time skips the queue to read them.
             if source.is_none() && self.is_peer_closed && (self.is_draining || !pool.is_draining) {
                 pool.is_draining = true;
                 self.is_draining = true;
@@ -185,7 +195,8 @@ impl RequestReservation {
             }
 
             if let Some(ticket) = self.ticket.take() {
-                // A connection that skipped the queue because its peer has closed is no progress for the others.
+                // A connection that skipped the queue because its peer has closed is no progress
+                // for the others.
                 let rank = rank
                     .filter(|_| !self.is_draining)
                     .unwrap_or(QueueRank::Behind);
@@ -199,22 +210,29 @@ impl RequestReservation {
         poll
     }
 
-    /// Grows this reservation to at least `bytes` if half of the general pool stays free. For buffers that speed things up and are not required. Returns whether it did.
+    /// Grows this reservation to at least `bytes` if half of the general pool stays free. For
+    /// buffers that speed things up and are not required. Returns whether it did.
     pub fn try_reserve_optional(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 2, MemoryUse::Optional)
     }
 
-    /// Grows this reservation to at least `bytes`, for memory that a client needs and keeps as long as it likes. A user may take half of what others leave of the general pool. Returns whether it did.
+    /// Grows this reservation to at least `bytes`, for memory that a client needs and keeps as long
+    /// as it likes. A user may take half of what others leave of the general pool. Returns whether
+    /// it did.
     pub fn try_reserve_long_lived(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 2, MemoryUse::Required)
     }
 
-    /// Grows this reservation to at least `bytes`, for a request that cannot wait. Only an eighth of what others leave of the general pool has to stay free, so that optional buffers do not shut the request out. Returns whether it did.
+    /// Grows this reservation to at least `bytes`, for a request that cannot wait. Only an eighth
+    /// of what others leave of the general pool has to stay free, so that optional buffers do not
+    /// shut the request out. Returns whether it did.
     pub fn try_reserve_request(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 8, MemoryUse::Required)
     }
 
-    /// Grows this reservation to at least `bytes` without waiting, and returns whether it did. It does so if 1/`free_divisor` of the general pool stays free and no request is queued. For required memory, only the same user's usage and queued requests count.
+    /// Grows this reservation to at least `bytes` without waiting, and returns whether it did. It
+    /// does so if 1/`free_divisor` of the general pool stays free and no request is queued. For
+    /// required memory, only the same user's usage and queued requests count.
     fn try_reserve(&mut self, bytes: usize, free_divisor: i64, memory_use: MemoryUse) -> bool {
         let extra_bytes = saturating_i64(bytes) - self.reserved_bytes();
         if extra_bytes <= 0 {
@@ -242,7 +260,8 @@ impl RequestReservation {
         true
     }
 
-    /// Shrinks this reservation to at most `bytes`. Bytes that were borrowed from a reserve are returned first.
+    /// Shrinks this reservation to at most `bytes`. Bytes that were borrowed from a reserve are
+    /// returned first.
     pub fn shrink(&mut self, bytes: usize) {
         let surplus = self.reserved_bytes() - saturating_i64(bytes);
         if surplus > 0 {
@@ -251,7 +270,8 @@ impl RequestReservation {
         }
     }
 
-    /// Leaves the wait queue, and wakes the task that waited there, so that it can try again. A connection that stops reading must not hold up those behind it.
+    /// Leaves the wait queue, and wakes the task that waited there, so that it can try again. A
+    /// connection that stops reading must not hold up those behind it.
     pub fn leave_queue(&mut self) {
         let Some(ticket) = self.ticket.take() else {
             return;
@@ -281,7 +301,8 @@ impl RequestReservation {
         self.is_finishing_message
     }
 
-    /// Keeps the bytes that were borrowed from the reserve for an incomplete message, which uses the priority queue if it needs more.
+    /// Keeps the bytes that were borrowed from the reserve for an incomplete message, which uses
+    /// the priority queue if it needs more.
     pub(super) fn keep_loan(&mut self) {
         if !self.is_finishing_message {
             self.is_finishing_message = true;
@@ -289,7 +310,9 @@ impl RequestReservation {
         }
     }
 
-    /// Returns the bytes that were borrowed from the reserve to finish a message. Keeps `request_bytes` of them for complete requests, which free their memory without further input.
+    /// Returns the bytes that were borrowed from the reserve to finish a message. Keeps
+    /// `request_bytes` of them for complete requests, which free their memory without further
+    /// input.
     pub(super) fn end_loan(&mut self, request_bytes: usize) {
         if self.is_finishing_message {
             self.is_finishing_message = false;
@@ -303,7 +326,9 @@ impl RequestReservation {
         }
     }
 
-    /// Replaces the bytes that were borrowed from the reserve with bytes of the general pool, if that has enough. For a loan whose message is complete, but which the next message still needs.
+    /// Replaces the bytes that were borrowed from the reserve with bytes of the general pool, if
+    /// that has enough. For a loan whose message is complete, but which the next message still
+    /// needs.
     pub(super) fn move_loan_to_general_pool(&mut self) {
         self.loan_outlived_message = self.has_loan();
         let borrowed_bytes = self.borrowed_bytes;
@@ -338,7 +363,9 @@ impl RequestReservation {
         self.general_bytes + self.borrowed_bytes
     }
 
-    /// Returns `borrowed_bytes` to the reserves and `general_bytes` to the general pool of the memory budget. Once the loan is repaid, gives up the rights that only one connection at a time can have.
+    /// Returns `borrowed_bytes` to the reserves and `general_bytes` to the general pool of the
+    /// memory budget. Once the loan is repaid, gives up the rights that only one connection at a
+    /// time can have.
     fn release(&mut self, borrowed_bytes: i64, general_bytes: i64) {
         self.borrowed_bytes -= borrowed_bytes;
         self.general_bytes -= general_bytes;

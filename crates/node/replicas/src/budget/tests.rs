@@ -283,7 +283,8 @@ fn everything_comes_back_under_contention() {
                 let frame = 1 + (seed * 37 + round * 101) % 100;
                 let mut grant = budget.request_reservation();
                 let mut reply = budget.response_account();
-                // A frame in four steps, as a connection reads it; a waiter polls until it is served.
+                // A frame in four steps, as a connection reads it; a waiter polls until it is
+                // served.
                 for step in 1..=4 {
                     while !hold(&mut grant, Waker::noop(), frame * step / 4, frame) {
                         std::thread::yield_now();
@@ -311,7 +312,8 @@ fn user(budget: &Budget, name: &str) -> QuotaOwner {
         .quota_owner(&name.into(), "budget-test")
 }
 
-/// Half requests of one user: 90 of 1,000 hold its share of the open part, one the reserve, and the others wait.
+/// Half requests of one user: 90 of 1,000 hold its share of the open part, one the reserve, and the
+/// others wait.
 fn crowd(budget: &Budget) -> Vec<RequestReservation> {
     let mut all =
         Vec::from_iter((0..200).map(|_| budget.request_reservation_for(user(budget, "greedy"))));

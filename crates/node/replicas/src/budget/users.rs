@@ -1,8 +1,9 @@
 //! What each user holds of the budget, and the order in which waiting requests are served.
 //!
-//! Each user has two wait queues: one for small requests, and one for the others. All unauthenticated clients count as
-//! one user. The queues are served round-robin, so the first request of a queue waits for at most one request of each other queue.
-//! One more queue, [`QueueId::PRIORITY`], is served before all of these.
+//! Each user has two wait queues: one for small requests, and one for the others. All
+//! unauthenticated clients count as one user. The queues are served round-robin, so the first
+//! request of a queue waits for at most one request of each other queue. One more queue,
+//! [`QueueId::PRIORITY`], is served before all of these.
 //!
 //! Invariants: no queue is empty. The counters of a user change only under the lock of the budget.
 
@@ -26,7 +27,8 @@ pub struct MemoryWaitStats {
     pub time_without_progress: Duration,
 }
 
-/// The rank of a request that is first in its queue, which decides what it may take beside the general pool.
+/// The rank of a request that is first in its queue, which decides what it may take beside the
+/// general pool.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueueRank {
     /// Nothing, because another user is served first.
@@ -37,14 +39,16 @@ pub(super) enum QueueRank {
     Priority,
 }
 
-/// Small requests have wait queues and a reserve of their own, so that slow large ones do not hold them up.
+/// Small requests have wait queues and a reserve of their own, so that slow large ones do not hold
+/// them up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SizeClass {
     Large,
     Small,
 }
 
-/// The user that a connection's memory is charged to. The default is an unauthenticated client, which has no per-user limit.
+/// The user that a connection's memory is charged to. The default is an unauthenticated client,
+/// which has no per-user limit.
 #[derive(Clone, Debug, Default)]
 pub struct QuotaOwner(Option<AuthenticatedOwner>);
 
@@ -145,14 +149,16 @@ fn now() -> Deadline {
 }
 
 impl UserTable {
-    /// Returns a handle that charges memory to `principal`. All connections of one user share its counters. `protocol` is for the log and the metrics.
+    /// Returns a handle that charges memory to `principal`. All connections of one user share its
+    /// counters. `protocol` is for the log and the metrics.
     pub fn quota_owner(&mut self, principal: &Arc<str>, protocol: &'static str) -> QuotaOwner {
         let user = self
             .by_principal
             .get(principal)
             .and_then(Weak::upgrade)
             .unwrap_or_else(|| {
-                // Forget the users without connections whenever the map has doubled, which keeps the cost per insert constant.
+                // Forget the users without connections whenever the map has doubled, which keeps
+                // the cost per insert constant.
                 if self.by_principal.len() >= self.prune_at_len {
                     self.by_principal
                         .retain(|_, usage| usage.strong_count() > 0);
@@ -202,13 +208,15 @@ impl QuotaOwner {
         }
     }
 
-    /// Whether the user's requests may take `extra_bytes` out of `free_bytes` without exceeding the per-user limit.
+    /// Whether the user's requests may take `extra_bytes` out of `free_bytes` without exceeding the
+    /// per-user limit.
     pub(super) fn allows_request_bytes(&self, extra_bytes: i64, free_bytes: i64) -> bool {
         self.request_bytes()
             .is_none_or(|user_bytes| is_within_user_limit(user_bytes, extra_bytes, free_bytes))
     }
 
-    /// Whether the user's responses are within the per-user limit, given that `free_bytes` of the budget hold no response.
+    /// Whether the user's responses are within the per-user limit, given that `free_bytes` of the
+    /// budget hold no response.
     pub(super) fn is_within_response_limit(&self, free_bytes: i64) -> bool {
         self.0.as_ref().is_none_or(|owner| {
             is_within_user_limit(owner.user.response_bytes.load(Relaxed), 0, free_bytes)
@@ -228,7 +236,8 @@ impl QuotaOwner {
     }
 }
 
-/// Whether a user that holds `user_bytes` may take `extra_bytes`. Its limit is a share of what the other users leave.
+/// Whether a user that holds `user_bytes` may take `extra_bytes`. Its limit is a share of what the
+/// other users leave.
 fn is_within_user_limit(user_bytes: i64, extra_bytes: i64, free_bytes: i64) -> bool {
     let [user_bytes, extra_bytes, free_bytes] =
         [user_bytes, extra_bytes, free_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(0));
@@ -252,7 +261,9 @@ impl RequestQueues {
             .any(|size| self.positions.contains_key(&quota_owner.queue_id(size)))
     }
 
-    /// The rank of a request among those that wait for memory: in the priority queue, at the front of the round-robin order, or behind another queue. `None` if an earlier request waits in its own queue. A new request has no `ticket`.
+    /// The rank of a request among those that wait for memory: in the priority queue, at the front
+    /// of the round-robin order, or behind another queue. `None` if an earlier request waits in its
+    /// own queue. A new request has no `ticket`.
     pub fn rank_of(&self, queue_id: QueueId, ticket: Option<QueueTicket>) -> Option<QueueRank> {
         let Some(position) = self.positions.get(&queue_id) else {
             // The queue is empty, so the request would be its first.
@@ -284,7 +295,8 @@ impl RequestQueues {
             .filter_map(|(position, queue)| Some((self.rank_at(*position), queue.values().next()?)))
     }
 
-    /// Adds a request that waits for memory to its queue, or updates it there and keeps its waiting time. A new queue goes to the end of the round-robin order.
+    /// Adds a request that waits for memory to its queue, or updates it there and keeps its waiting
+    /// time. A new queue goes to the end of the round-robin order.
     pub fn enqueue(&mut self, ticket: QueueTicket, mut request: WaitingRequest) {
         if self.is_empty() {
             self.last_progress = Some(request.queued_at);
@@ -301,9 +313,11 @@ impl RequestQueues {
         queue.insert(ticket.sequence, request);
     }
 
-    /// Removes a request that has got its memory. The rest of its queue goes to the end of the round-robin order.
+    /// Removes a request that has got its memory. The rest of its queue goes to the end of the
+    /// round-robin order.
     pub fn remove_served(&mut self, ticket: QueueTicket, rank: QueueRank) {
-        // Only serving the request at the front counts as progress. Those that pass it must not hide that it is stuck.
+        // Only serving the request at the front counts as progress. Those that pass it must not
+        // hide that it is stuck.
         let has_ordinary_queue = self
             .by_position
             .keys()
@@ -322,7 +336,8 @@ impl RequestQueues {
         }
     }
 
-    /// Removes a waiting request. Its queue keeps its position in the round-robin order, unless it becomes empty.
+    /// Removes a waiting request. Its queue keeps its position in the round-robin order, unless it
+    /// becomes empty.
     pub fn remove(&mut self, ticket: QueueTicket) -> Option<WaitingRequest> {
         let position = *self.positions.get(&ticket.queue_id)?;
         let queue = self.by_position.get_mut(&position)?;
@@ -346,7 +361,8 @@ impl RequestQueues {
         }
     }
 
-    /// The round-robin position for a queue that is new or has just been served: behind all others, except for the priority queue.
+    /// The round-robin position for a queue that is new or has just been served: behind all others,
+    /// except for the priority queue.
     fn new_position(&mut self, queue_id: QueueId) -> u64 {
         if queue_id == QueueId::PRIORITY {
             return PRIORITY_POSITION;

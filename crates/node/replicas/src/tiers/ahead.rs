@@ -1,9 +1,12 @@
-//! Pauses the cluster's deletions if the bucket has uploads that the metadata does not know, as after a clone or a rollback.
+//! Pauses the cluster's deletions if the bucket has uploads that the metadata does not know, as
+//! after a clone or a rollback.
 //!
-//! Deletion goes by offsets, so it would also take the records of the other history. Uploads and objections go on, because an original
-//! that returns after its clone has uploaded finds the same evidence.
+//! Deletion goes by offsets, so it would also take the records of the other history. Uploads and
+//! objections go on, because an original that returns after its clone has uploaded finds the same
+//! evidence.
 //!
-//! A leader looks before its first upload, which could hide the evidence. The controller looks again before it deletes.
+//! A leader looks before its first upload, which could hide the evidence. The controller looks
+//! again before it deletes.
 
 use std::sync::Arc;
 
@@ -14,12 +17,14 @@ use metadata::{Operation, Outcome, PartitionImage, TierOperation};
 use super::{PartitionPrefix, TieringError, TieringJob, Tiers, submit_tier_change};
 
 impl Tiers {
-    /// Whether the cluster checks the bucket for uploads of a clone. An operator who sets no grace period for deletions has ruled out clones.
+    /// Whether the cluster checks the bucket for uploads of a clone. An operator who sets no grace
+    /// period for deletions has ruled out clones.
     fn checks_for_unknown_uploads(&self) -> bool {
         self.node().config().remote.delete_grace_ms > 0
     }
 
-    /// Has a partition's new leader check the bucket for uploads that the metadata does not know, which pause deletions. Does nothing once that has succeeded.
+    /// Has a partition's new leader check the bucket for uploads that the metadata does not know,
+    /// which pause deletions. Does nothing once that has succeeded.
     pub(super) async fn check_unknown_uploads_once(
         &self,
         job: &mut TieringJob,
@@ -33,7 +38,10 @@ impl Tiers {
         Ok(())
     }
 
-    /// Pauses the cluster's deletions in the bucket if another cluster, such as a clone, has uploaded under this partition's prefix. The evidence is a manifest (list of objects) that is at least two revisions ahead of the metadata, or that ends after the leader's log. Uploads from before the last pause do not count.
+    /// Pauses the cluster's deletions in the bucket if another cluster, such as a clone, has
+    /// uploaded under this partition's prefix. The evidence is a manifest (list of objects) that is
+    /// at least two revisions ahead of the metadata, or that ends after the leader's log. Uploads
+    /// from before the last pause do not count.
     ///
     /// `job` is present on the leader, which alone can compare the manifest with its log.
     #[env::boxed]
@@ -57,7 +65,8 @@ impl Tiers {
             return Ok(());
         };
 
-        // The next revision may be that of an upload in progress, or of a leader which has died before its commit.
+        // The next revision may be that of an upload in progress, or of a leader which has died
+        // before its commit.
         let manifest_revision = RemotePartition::revision_of(&manifest_name).unwrap_or(0);
         let is_far_ahead =
             |partition: &PartitionImage| manifest_revision > committed_revision(partition) + 1;
@@ -83,7 +92,8 @@ impl Tiers {
             return Ok(());
         }
 
-        // A dead leader has uploaded only records below the high watermark, and its successor has all of those.
+        // A dead leader has uploaded only records below the high watermark, and its successor has
+        // all of those.
         let manifest_end = manifest.entries().map(|entry| entry.end).max().unwrap_or(0);
         let mut epoch_lacking_records = None;
         if let Some(job) = job
@@ -100,7 +110,8 @@ impl Tiers {
             return Ok(());
         }
 
-        // This node's metadata may be behind its own cluster. Registering the prefix again changes nothing, but returns once the metadata is current.
+        // This node's metadata may be behind its own cluster. Registering the prefix again changes
+        // nothing, but returns once the metadata is current.
         submit_tier_change(
             node,
             TierOperation::ClaimPrefix(partition_prefix.cluster_prefix),
@@ -117,7 +128,8 @@ impl Tiers {
         Ok(())
     }
 
-    /// The partition in this node's newest metadata. `None` if its topic was deleted, or has begun another generation of objects in the bucket.
+    /// The partition in this node's newest metadata. `None` if its topic was deleted, or has begun
+    /// another generation of objects in the bucket.
     fn partition_image(&self, partition_prefix: PartitionPrefix<'_>) -> Option<PartitionImage> {
         let image = self.node().image();
         let topic = image.topic_by_id(partition_prefix.generation.topic)?;
@@ -127,7 +139,9 @@ impl Tiers {
             .cloned()
     }
 
-    /// Sets `remote.storage.delete.paused` for the cluster, after an unknown upload from the time `uploaded_ms` was found. The pause covers all uploads until now, in every partition, so that one command of the operator ends it.
+    /// Sets `remote.storage.delete.paused` for the cluster, after an unknown upload from the time
+    /// `uploaded_ms` was found. The pause covers all uploads until now, in every partition, so that
+    /// one command of the operator ends it.
     async fn pause_deletions(&self, uploaded_ms: i64) -> Result<(), TieringError> {
         let node = self.node();
         let found_ms = node.env.clock.wall_ms().max(uploaded_ms);

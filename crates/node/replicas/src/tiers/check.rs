@@ -1,6 +1,7 @@
 //! Looks for lost objects before a reader needs them, by comparing each manifest with a listing.
 //!
-//! It then requests the first lost object as a reader would, so that health reports the loss in the same way.
+//! It then requests the first lost object as a reader would, so that health reports the loss in the
+//! same way.
 
 use std::collections::HashSet;
 
@@ -11,7 +12,9 @@ use records::Offset;
 use super::{TieringError, TieringJob, Tiers, manifest_prefix};
 
 impl Tiers {
-    /// Checks now and then that the bucket still has all objects of a partition, by comparing its manifest with a listing. Starts a download at the first gap, which finds and reports the loss as a consumer's read would.
+    /// Checks now and then that the bucket still has all objects of a partition, by comparing its
+    /// manifest with a listing. Starts a download at the first gap, which finds and reports the
+    /// loss as a consumer's read would.
     #[env::boxed]
     pub(super) async fn check_for_lost_objects(
         &self,
@@ -42,13 +45,15 @@ impl Tiers {
             true
         });
         if let Some(offset) = lost_offset {
-            // Download the known loss again, because somebody may have put the object back. Then check again soon: the next one may be lost too.
+            // Download the known loss again, because somebody may have put the object back. Then
+            // check again soon: the next one may be lost too.
             start_download(offset.max(remote_log.start));
             job.state.next_check = Some(now);
             return Ok(());
         }
 
-        // The first check of each partition is at a random time, so that the checks are spread out, also after a restart.
+        // The first check of each partition is at a random time, so that the checks are spread out,
+        // also after a restart.
         let interval = self.node().config().remote.check_interval;
         let first_check =
             || now + interval / 1_000 * u32::try_from(env.random.next_u64() % 1_000).unwrap_or(0);

@@ -1,4 +1,5 @@
-//! The objects that a cluster's metadata no longer needs, as the content of an announcement in the bucket (docs/format/bucket.md).
+//! The objects that a cluster's metadata no longer needs, as the content of an announcement in the
+//! bucket (docs/format/bucket.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ pub(super) struct DeletionBounds {
 }
 
 impl DeletionBounds {
-    /// The start offset and the manifest revision that the metadata has for a partition in tiered storage. Everything below them may be deleted.
+    /// The start offset and the manifest revision that the metadata has for a partition in tiered
+    /// storage. Everything below them may be deleted.
     fn from_partition(partition: &PartitionImage) -> DeletionBounds {
         partition
             .remote
@@ -40,7 +42,8 @@ pub(super) struct Garbage {
 }
 
 impl Garbage {
-    /// Collects what the cluster with this metadata no longer needs in the bucket: the objects and manifests below each tiered partition's start, and those of deleted topics.
+    /// Collects what the cluster with this metadata no longer needs in the bucket: the objects and
+    /// manifests below each tiered partition's start, and those of deleted topics.
     pub(super) fn from_image(image: &Image) -> Garbage {
         let mut garbage = Garbage {
             generations: image.discarded_generations().clone(),
@@ -79,7 +82,8 @@ impl Garbage {
             .retain(|generation| !other.generations.contains(generation));
     }
 
-    /// Whether the cluster with this metadata still needs any of these objects in the bucket. That happens if a clone of the cluster has announced their deletion.
+    /// Whether the cluster with this metadata still needs any of these objects in the bucket. That
+    /// happens if a clone of the cluster has announced their deletion.
     pub(super) fn is_needed_by(&self, image: &Image) -> bool {
         let live_topic = |generation: &TierGeneration| {
             image
@@ -103,7 +107,8 @@ impl Garbage {
                 .any(|generation| live_topic(generation).is_some())
     }
 
-    /// Whether deleting these objects would remove records that the cluster with this metadata has in tiered storage. Manifests do not count, because a listing rebuilds them.
+    /// Whether deleting these objects would remove records that the cluster with this metadata has
+    /// in tiered storage. Manifests do not count, because a listing rebuilds them.
     pub(super) fn covers_records_of(&self, image: &Image) -> bool {
         for topic in image.topics() {
             let generation = TierGeneration {

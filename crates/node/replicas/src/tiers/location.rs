@@ -1,20 +1,25 @@
 //! Pauses the cluster's deletions when a data directory runs in another location than before.
 //!
-//! A clone of a disk has all that its original has, except its location: its address, its path and `remote.storage.owner.id`. Only a person
-//! can tell whether a directory was moved or copied, and says so with `walser cluster adopt`.
+//! A clone of a disk has all that its original has, except its location: its address, its path and
+//! `remote.storage.owner.id`. Only a person can tell whether a directory was moved or copied, and
+//! says so with `walser cluster adopt`.
 
 use metadata::{ConfigResource, Image, LOCATION_SETTING, Operation, Outcome};
 
 use super::Tiers;
 
 impl Tiers {
-    /// Whether the metadata has this node's present host and path. Until then, the node deletes no object in the bucket.
+    /// Whether the metadata has this node's present host and path. Until then, the node deletes no
+    /// object in the bucket.
     pub(super) fn is_location_recorded(&self, image: &Image) -> bool {
         self.recorded_location(image)
             .is_some_and(|recorded| Some(recorded) == self.current_location(image).as_ref())
     }
 
-    /// Records this node's location (a checksum of its host, path and owner id) in the metadata, unless it is there already. If the same data directory had another one, it may be a clone, so the same step pauses the cluster's deletions in the bucket. A failure is left to the next call.
+    /// Records this node's location (a checksum of its host, path and owner id) in the metadata,
+    /// unless it is there already. If the same data directory had another one, it may be a clone,
+    /// so the same step pauses the cluster's deletions in the bucket. A failure is left to the next
+    /// call.
     pub(super) async fn record_location(&self) {
         let node = self.node();
         let image = node.image();
@@ -40,7 +45,9 @@ impl Tiers {
         }
     }
 
-    /// Describes where this node's data directory runs, to recognize a clone of it: the id of its first log directory, a colon, and a checksum of its host, path and `remote.storage.owner.id`. `None` until the node is registered.
+    /// Describes where this node's data directory runs, to recognize a clone of it: the id of its
+    /// first log directory, a colon, and a checksum of its host, path and
+    /// `remote.storage.owner.id`. `None` until the node is registered.
     fn current_location(&self, image: &Image) -> Option<String> {
         let node = self.node();
         let config = node.config();

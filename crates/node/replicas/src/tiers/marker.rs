@@ -1,7 +1,9 @@
-//! Which nodes have found the cluster's marker in their bucket, and so how far a leader may free the disks.
+//! Which nodes have found the cluster's marker in their bucket, and so how far a leader may free
+//! the disks.
 //!
-//! A follower deletes what its leader has deleted, and a new replica begins where its leader's log does. So the leader decides for all
-//! replicas: it frees uploaded segments only while they share its bucket. Otherwise that bucket may be a directory on its own disk.
+//! A follower deletes what its leader has deleted, and a new replica begins where its leader's log
+//! does. So the leader decides for all replicas: it frees uploaded segments only while they share
+//! its bucket. Otherwise that bucket may be a directory on its own disk.
 //!
 //! Nothing is stored. After a start, the upload loop finds it out again.
 
@@ -17,11 +19,13 @@ use super::{TieringJob, Tiers};
 use crate::replicas::Replicas;
 use crate::requests::CheckBucketMarker;
 
-/// How long an iteration waits for the response of another node. The previous response stays in force after that.
+/// How long an iteration waits for the response of another node. The previous response stays in
+/// force after that.
 const MARKER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Whether `node`, which may be this one, is known to have found the cluster's marker object in its bucket.
+    /// Whether `node`, which may be this one, is known to have found the cluster's marker object in
+    /// its bucket.
     pub(crate) fn marker_state_of(&self, node: NodeId) -> MarkerState {
         if node == self.node.id && self.downloads.bucket().is_none() {
             return MarkerState::Missing;
@@ -33,7 +37,8 @@ impl Replicas {
             .unwrap_or(MarkerState::Unknown)
     }
 
-    /// The followers of this node's tiered partitions whose last response was that they have another bucket, or none. They hold back local retention, also after they have stopped.
+    /// The followers of this node's tiered partitions whose last response was that they have
+    /// another bucket, or none. They hold back local retention, also after they have stopped.
     #[must_use]
     pub fn followers_without_bucket(&self) -> BTreeSet<NodeId> {
         let markers = self.bucket_markers.lock();
@@ -46,7 +51,9 @@ impl Replicas {
             .collect()
     }
 
-    /// The offset below which a tiered partition's local segments may be deleted. That is the end of the uploaded records if all replicas have the same bucket. `None` if the metadata has no range in the bucket for the partition. `local_start` is the start of its local log.
+    /// The offset below which a tiered partition's local segments may be deleted. That is the end
+    /// of the uploaded records if all replicas have the same bucket. `None` if the metadata has no
+    /// range in the bucket for the partition. `local_start` is the start of its local log.
     pub(crate) fn deletable_end(
         &self,
         partition: &Partition,
@@ -58,11 +65,13 @@ impl Replicas {
             return Some(uploaded_end);
         }
 
-        // A replica may be unable to read the uploads, so delete only what retention over both tiers, or `DeleteRecords`, has removed.
+        // A replica may be unable to read the uploads, so delete only what retention over both
+        // tiers, or `DeleteRecords`, has removed.
         Some(Offset(remote.start).max(local_start).min(uploaded_end))
     }
 
-    /// Whether this node and the other replicas of a partition use the same bucket, as shown by the cluster's marker object in it. Only then may uploaded records leave the local disks.
+    /// Whether this node and the other replicas of a partition use the same bucket, as shown by the
+    /// cluster's marker object in it. Only then may uploaded records leave the local disks.
     fn is_bucket_shared(&self, partition: &Partition) -> bool {
         let image = self.node.image();
         let replicas = replicas_of(&image, partition);
@@ -77,7 +86,8 @@ impl Replicas {
         let allows_deletion = |node: &NodeId| match self.marker_state_of(*node) {
             MarkerState::Found => true,
             MarkerState::Missing => false,
-            // The disks must not fill because a node is down. But only another node can show that a directory is not on this one's disk.
+            // The disks must not fill because a node is down. But only another node can show that a
+            // directory is not on this one's disk.
             MarkerState::Unknown => {
                 !image.is_alive(*node) && (is_confirmed_by_peer || !is_file_bucket)
             }
@@ -96,7 +106,9 @@ impl Tiers {
             .insert(self.node().id, marker);
     }
 
-    /// Requests from the live followers of the jobs' partitions whether their bucket has the cluster's marker object, and records the responses. Forgets those of nodes that no longer have such a replica.
+    /// Requests from the live followers of the jobs' partitions whether their bucket has the
+    /// cluster's marker object, and records the responses. Forgets those of nodes that no longer
+    /// have such a replica.
     #[env::boxed]
     pub(super) async fn refresh_follower_markers(&self, jobs: &[TieringJob]) {
         let local_id = self.node().id;

@@ -18,7 +18,9 @@ use crate::error::{PartitionError, PartitionReadError};
 /// How long a read waits for the bucket. The download goes on for the next attempt.
 pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reads batches at `offsets` from tiered storage, and returns them with the object that they come from. Never waits: if the object is not in the cache `downloads`, starts its download and fails with `Downloading`.
+/// Reads batches at `offsets` from tiered storage, and returns them with the object that they come
+/// from. Never waits: if the object is not in the cache `downloads`, starts its download and fails
+/// with `Downloading`.
 pub(crate) fn read_remote(
     downloads: &RemoteLogCache,
     partition: &Partition,
@@ -55,7 +57,8 @@ pub(crate) fn read_remote(
     Ok((slice, object))
 }
 
-/// Runs `read` on a thread that may wait for the disk. If it fails because it needs a download from tiered storage, waits for that and runs it again, for up to `download_timeout`.
+/// Runs `read` on a thread that may wait for the disk. If it fails because it needs a download from
+/// tiered storage, waits for that and runs it again, for up to `download_timeout`.
 pub async fn read_with_download<T: Send + 'static>(
     cold_reads: &ColdReads,
     download_timeout: Duration,

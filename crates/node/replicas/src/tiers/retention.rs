@@ -1,6 +1,8 @@
-//! Retention over both tiers. It moves the log start offset in the metadata; the segments and objects below it are deleted later.
+//! Retention over both tiers. It moves the log start offset in the metadata; the segments and
+//! objects below it are deleted later.
 //!
-//! It counts only committed objects, and only segments of which nothing is uploaded. So no byte counts twice.
+//! It counts only committed objects, and only segments of which nothing is uploaded. So no byte
+//! counts twice.
 
 use archive::RemotePartition;
 use log::LogConfig;
@@ -10,7 +12,8 @@ use records::{Offset, Timestamp};
 use super::{TieringError, TieringJob, Tiers, submit_tier_change};
 
 impl Tiers {
-    /// Applies retention to a partition's objects in tiered storage. Does nothing if it has none, or while this node may not apply retention.
+    /// Applies retention to a partition's objects in tiered storage. Does nothing if it has none,
+    /// or while this node may not apply retention.
     pub(super) async fn apply_remote_retention(
         &self,
         job: &TieringJob,
@@ -29,7 +32,8 @@ impl Tiers {
         }
     }
 
-    /// Applies retention to a tiered partition's segments that are not uploaded, and deletes the local segments below the partition's log start. Works while the bucket is unavailable.
+    /// Applies retention to a tiered partition's segments that are not uploaded, and deletes the
+    /// local segments below the partition's log start. Works while the bucket is unavailable.
     pub(super) async fn apply_local_retention(&self, job: &TieringJob) -> Result<(), TieringError> {
         let partition = &job.partition;
         if self.node().may_apply_retention(partition) {
@@ -45,7 +49,9 @@ impl Tiers {
         Ok(())
     }
 
-    /// Moves a partition's log start offset in the metadata past the objects in tiered storage that have expired by age or size. The objects are deleted later. `remote_log` is what the metadata says about them now.
+    /// Moves a partition's log start offset in the metadata past the objects in tiered storage that
+    /// have expired by age or size. The objects are deleted later. `remote_log` is what the
+    /// metadata says about them now.
     async fn expire_objects(
         &self,
         job: &TieringJob,
@@ -55,7 +61,8 @@ impl Tiers {
     ) -> Result<(), TieringError> {
         let now_ms = self.node().env.clock.wall_ms();
         let local_bytes = job.state.backlog.local_only_bytes(remote_log);
-        // Whether an object with this time and size has expired. `bytes` is the size of it and of all later objects.
+        // Whether an object with this time and size has expired. `bytes` is the size of it and of
+        // all later objects.
         let has_expired = |(newest_ms, size): (i64, u64), bytes: u64| {
             let age = u64::try_from(now_ms.saturating_sub(newest_ms)).unwrap_or(0);
             let exceeds_size = config
@@ -64,7 +71,8 @@ impl Tiers {
             config.cleanup.delete
                 && (exceeds_size || config.retention_ms.is_some_and(|max| age > max))
         };
-        // The metadata has the age and size of the oldest object, so the manifest is read only if that may have expired.
+        // The metadata has the age and size of the oldest object, so the manifest is read only if
+        // that may have expired.
         if remote_log
             .oldest
             .is_some_and(|oldest| !has_expired(oldest, remote_log.bytes))
@@ -103,7 +111,8 @@ impl Tiers {
             remote_log.trimmed(Offset(start))
         };
 
-        // Do not commit if the settings have changed meanwhile, because the new ones may retain more.
+        // Do not commit if the settings have changed meanwhile, because the new ones may retain
+        // more.
         if new_remote_log != *remote_log
             && *job.partition.config() == *config
             && self.node().may_apply_retention(&job.partition)
@@ -114,7 +123,8 @@ impl Tiers {
         Ok(())
     }
 
-    /// Moves a tiered partition's log start offset past expired local segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
+    /// Moves a tiered partition's log start offset past expired local segments that are not
+    /// uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
     async fn expire_local_segments(&self, job: &TieringJob) -> Result<(), TieringError> {
         // A closed log is skipped: periodic maintenance opens it when something in it is due.
         if job.partition.log_if_open().is_none() {
@@ -145,7 +155,8 @@ impl Tiers {
         }
     }
 
-    /// The offset from which queues and delayed records still need the log, so that retention must not delete it.
+    /// The offset from which queues and delayed records still need the log, so that retention must
+    /// not delete it.
     async fn retention_limit(&self, job: &TieringJob) -> Result<Offset, TieringError> {
         let observer = self.observer.clone();
         self.with_log(job, move |partition, log| {

@@ -1,4 +1,5 @@
-//! What one iteration of tiered storage leaves for the next, and for health. A new leader needs none of it.
+//! What one iteration of tiered storage leaves for the next, and for health. A new leader needs
+//! none of it.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use metadata::RemoteLogRange;
 use records::Offset;
 use serde::{Deserialize, Serialize};
 
-/// What a node last found when it read the cluster's marker object. A failed request changes nothing, so neither does an outage of the bucket.
+/// What a node last found when it read the cluster's marker object. A failed request changes
+/// nothing, so neither does an outage of the bucket.
 ///
 /// The order of the variants is part of the messages between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +44,8 @@ pub(super) struct UploadBacklog {
     pub(super) uploaded_end: Option<i64>,
     /// The offset up to which records can be uploaded now.
     pub(super) end: Offset,
-    /// Its size by whole segments, with those that an open transaction or a delayed record holds up.
+    /// Its size by whole segments, with those that an open transaction or a delayed record holds
+    /// up.
     pub(super) bytes: u64,
     /// The size of the segments that have no uploaded record.
     pub(super) local_bytes: u64,
@@ -51,7 +54,8 @@ pub(super) struct UploadBacklog {
 }
 
 impl UploadBacklog {
-    /// The size of the local segments that are certainly not in tiered storage, whose state is `remote`. Zero if `remote` has grown since the measurement.
+    /// The size of the local segments that are certainly not in tiered storage, whose state is
+    /// `remote`. Zero if `remote` has grown since the measurement.
     pub(super) fn local_only_bytes(&self, remote: &RemoteLogRange) -> u64 {
         if self.uploaded_end == Some(remote.end) {
             self.local_bytes
@@ -67,7 +71,8 @@ pub(super) struct SweepStatus {
     pub(super) failure: Option<BucketError>,
     /// The monotonic time until which health says that another cluster uses the same prefix.
     pub(super) clone_warning_until: Duration,
-    /// While this cluster is read-only: the wall time of the oldest announced deletion that covers its records.
+    /// While this cluster is read-only: the wall time of the oldest announced deletion that covers
+    /// its records.
     pub(super) deletion_announced_ms: Option<i64>,
 }
 
@@ -82,7 +87,8 @@ pub struct TieringStatus {
     pub losses: Vec<ReadFailure>,
     /// Whether this cluster and a clone have lately disagreed about a deletion.
     pub is_disputed_by_clone: bool,
-    /// How long ago another cluster announced the deletion of records that this read-only cluster has.
+    /// How long ago another cluster announced the deletion of records that this read-only cluster
+    /// has.
     pub deletion_announced_ago: Option<Duration>,
 }
 
@@ -91,7 +97,8 @@ pub struct TieringStatus {
 pub struct BucketFailure {
     /// The last error.
     pub reason: String,
-    /// When the first disk will be full, at its rate since the failure began. `None` while none is filling.
+    /// When the first disk will be full, at its rate since the failure began. `None` while none is
+    /// filling.
     pub time_until_disk_full: Option<Duration>,
     /// The monotonic time at which the failure began.
     pub(super) began_at: Duration,

@@ -1,4 +1,5 @@
-//! What health and metrics show of tiered storage on this node. It comes from the last iteration, and names no topic.
+//! What health and metrics show of tiered storage on this node. It comes from the last iteration,
+//! and names no topic.
 
 use std::time::Duration;
 
@@ -14,10 +15,13 @@ impl Tiers {
         self.status.lock().clone()
     }
 
-    /// Updates the status of tiered storage that health and metrics show, after an iteration over `jobs` that has ended with `error`. Logs when the bucket begins to fail or works again, and each object that a consumer has newly found missing.
+    /// Updates the status of tiered storage that health and metrics show, after an iteration over
+    /// `jobs` that has ended with `error`. Logs when the bucket begins to fail or works again, and
+    /// each object that a consumer has newly found missing.
     pub(super) async fn update_status(&self, jobs: &[TieringJob], mut error: Option<TieringError>) {
         let previous = self.status();
-        // A failed download counts as a failure of the bucket, unless there is a more serious error. Returning true keeps each loss.
+        // A failed download counts as a failure of the bucket, unless there is a more serious
+        // error. Returning true keeps each loss.
         self.replicas.downloads.retain_read_failures(|_, loss| {
             if loss.missing == MissingPart::Response
                 && matches!(error, None | Some(TieringError::Transient(_)))
@@ -84,7 +88,9 @@ impl Tiers {
         };
     }
 
-    /// Describes a failure of the bucket, and estimates when the first disk will be full, from how much free space it has lost since the failure began. `previous` is the last iteration's failure, if it had one.
+    /// Describes a failure of the bucket, and estimates when the first disk will be full, from how
+    /// much free space it has lost since the failure began. `previous` is the last iteration's
+    /// failure, if it had one.
     async fn describe_failure(
         &self,
         reason: String,

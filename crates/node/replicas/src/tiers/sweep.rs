@@ -1,13 +1,15 @@
 //! The controller's node deletes the objects that the metadata no longer needs.
 //!
-//! The clone of a cluster has the same prefix, and cannot know that it is a clone. So a cluster first announces a deletion in the
-//! bucket, and carries it out after `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
+//! The clone of a cluster has the same prefix, and cannot know that it is a clone. So a cluster
+//! first announces a deletion in the bucket, and carries it out after
+//! `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
 //! announcement, and the wait begins again.
 //!
-//! A read-only cluster removes no announcement, because it is usually the clone. It reports those that cover its records.
+//! A read-only cluster removes no announcement, because it is usually the clone. It reports those
+//! that cover its records.
 //!
-//! While `remote.storage.delete.paused` is set, a cluster still removes the announcements that it disputes. It makes none, and
-//! carries out none.
+//! While `remote.storage.delete.paused` is set, a cluster still removes the announcements that it
+//! disputes. It makes none, and carries out none.
 //!
 //! Committed state never goes back, so a deposed controller deletes nothing wrong.
 
@@ -30,18 +32,21 @@ const ANNOUNCEMENT_BYTES_MAX: u64 = 64 << 20;
 const ANNOUNCEMENTS_MAX: usize = 1_000;
 /// A cluster makes at most this many announcements in one grace period.
 const ANNOUNCEMENTS_PER_GRACE: i64 = 16;
-/// Health reports a disagreement with a clone for this many iterations. A running clone renews it sooner.
+/// Health reports a disagreement with a clone for this many iterations. A running clone renews it
+/// sooner.
 const CLONE_WARNING_ITERATIONS: u32 = 10;
 /// A larger step of the wall clock would shorten the grace, so the wait begins again.
 const CLOCK_STEP_MAX_MS: i64 = 60_000;
-/// A deleted topic's prefix has to stay empty for this long, because a leader's last uploads can land late.
+/// A deleted topic's prefix has to stay empty for this long, because a leader's last uploads can
+/// land late.
 const LATE_UPLOAD_WINDOW: Duration = Duration::from_secs(600);
 /// The most objects of one deleted topic in an iteration.
 const TOPIC_OBJECTS_PER_SWEEP_MAX: usize = 10_000;
 /// The most partitions in an iteration, so that a clone's announcement does not wait for long.
 const PARTITIONS_PER_SWEEP_MAX: usize = 1_000;
 
-/// An object in the bucket that lists what a cluster will delete after `remote.storage.delete.grace.ms`, so that a clone can object.
+/// An object in the bucket that lists what a cluster will delete after
+/// `remote.storage.delete.grace.ms`, so that a clone can object.
 struct DeletionAnnouncement {
     time_ms: i64,
     garbage: Garbage,
@@ -62,14 +67,16 @@ struct SweepState {
 }
 
 impl SweepState {
-    /// Records the wall time at the start of an iteration. Returns whether the clock was set forward since the last one, which would shorten the wait of announced deletions.
+    /// Records the wall time at the start of an iteration. Returns whether the clock was set
+    /// forward since the last one, which would shorten the wait of announced deletions.
     fn update_clock(&mut self, clock: &dyn env::Clock) -> bool {
         self.now_ms = clock.wall_ms();
         let offset_ms = self.now_ms - i64::try_from(clock.monotonic().as_millis()).unwrap_or(0);
         let previous_offset_ms = self.clock_offset_ms.get_or_insert(offset_ms);
 
         let has_stepped = offset_ms - *previous_offset_ms > CLOCK_STEP_MAX_MS;
-        // After a step, the old offset is retained, so that the step is reported again until the announcements are withdrawn.
+        // After a step, the old offset is retained, so that the step is reported again until the
+        // announcements are withdrawn.
         if !has_stepped {
             *previous_offset_ms = offset_ms;
         }
@@ -78,7 +85,9 @@ impl SweepState {
 }
 
 impl Tiers {
-    /// The loop that deletes objects in the bucket which the cluster no longer needs. It acts only on the controller's node. In a read-only cluster, it instead watches for deletions that another cluster has announced. Runs until the task is aborted.
+    /// The loop that deletes objects in the bucket which the cluster no longer needs. It acts only
+    /// on the controller's node. In a read-only cluster, it instead watches for deletions that
+    /// another cluster has announced. Runs until the task is aborted.
     #[env::boxed]
     pub(super) async fn run_sweep_loop(&self, bucket: &Bucket) {
         let node = self.node();
@@ -114,14 +123,18 @@ impl Tiers {
         node.quorum_status().leader == Some(node.id) && !node.is_cut_off_from_quorum()
     }
 
-    /// Whether this node acts on announced deletions: it is the controller of a cluster that may write to the bucket.
+    /// Whether this node acts on announced deletions: it is the controller of a cluster that may
+    /// write to the bucket.
     fn may_sweep(&self) -> bool {
         self.is_controller() && self.may_write_bucket()
     }
 
-    /// Whether this node may announce deletions of objects and carry them out. It has to be the controller, deletions must not be paused, and the metadata must have its host and path, which would reveal a clone.
+    /// Whether this node may announce deletions of objects and carry them out. It has to be the
+    /// controller, deletions must not be paused, and the metadata must have its host and path,
+    /// which would reveal a clone.
     fn may_delete(&self) -> bool {
-        // The pause is committed together with the location, and reaches the node's configuration a moment after the metadata. So check both.
+        // The pause is committed together with the location, and reaches the node's configuration a
+        // moment after the metadata. So check both.
         let image = self.node().image();
         let settings = image.config(&metadata::ConfigResource::ClusterDefault);
         let paused_value =
@@ -131,7 +144,10 @@ impl Tiers {
         self.may_sweep() && self.is_location_recorded(&image) && !is_paused
     }
 
-    /// In a read-only cluster: reads the deletions that another cluster with the same bucket has announced there. Records the time of the oldest that covers this cluster's records, for health. `watched` has the announcements that earlier calls have read, by the names of their objects.
+    /// In a read-only cluster: reads the deletions that another cluster with the same bucket has
+    /// announced there. Records the time of the oldest that covers this cluster's records, for
+    /// health. `watched` has the announcements that earlier calls have read, by the names of their
+    /// objects.
     async fn watch_announcements(
         &self,
         bucket: &Bucket,
@@ -148,7 +164,8 @@ impl Tiers {
             .await?;
         watched.retain(|name, _| names.contains(name));
 
-        // An announcement counts only from the call after it was read, when this node's metadata has caught up with its author's.
+        // An announcement counts only from the call after it was read, when this node's metadata
+        // has caught up with its author's.
         let image = self.node().image();
         let announced_ms = watched
             .values()
@@ -176,7 +193,10 @@ impl Tiers {
         Ok(())
     }
 
-    /// One iteration of deleting unneeded objects from the bucket. A deletion is first announced in the bucket, and carried out after a grace period, so that a clone of the cluster can object. This withdraws disputed announcements, carries out those that are due, and announces new deletions.
+    /// One iteration of deleting unneeded objects from the bucket. A deletion is first announced in
+    /// the bucket, and carried out after a grace period, so that a clone of the cluster can object.
+    /// This withdraws disputed announcements, carries out those that are due, and announces new
+    /// deletions.
     async fn sweep(&self, bucket: &Bucket, state: &mut SweepState) -> Result<(), TieringError> {
         let Some(cluster_prefix) = self
             .verify_cluster_prefix(bucket, MissingPrefix::Ignore)
@@ -194,7 +214,8 @@ impl Tiers {
             return Ok(());
         }
 
-        // An announcement counts from the iteration after it was read. By then, a new controller has applied all that its author had.
+        // An announcement counts from the iteration after it was read. By then, a new controller
+        // has applied all that its author had.
         let listed = BTreeSet::from_iter(names.clone());
         names.retain(|name| !state.announcements.contains_key(name));
         self.withdraw_disputed(bucket, state, &listed).await?;
@@ -221,14 +242,18 @@ impl Tiers {
             .saturating_sub(self.node().config().remote.delete_grace_ms)
     }
 
-    /// Cancels the announced deletions that this cluster and a clone with the same bucket disagree about. Removes from the bucket those that cover objects which this cluster needs, and forgets those that the other cluster has removed. Health then warns of the clone. `listed` has the names of the announcements in the bucket.
+    /// Cancels the announced deletions that this cluster and a clone with the same bucket disagree
+    /// about. Removes from the bucket those that cover objects which this cluster needs, and
+    /// forgets those that the other cluster has removed. Health then warns of the clone. `listed`
+    /// has the names of the announcements in the bucket.
     async fn withdraw_disputed(
         &self,
         bucket: &Bucket,
         state: &mut SweepState,
         listed: &BTreeSet<String>,
     ) -> Result<(), TieringError> {
-        // A due announcement that is gone is no dispute, because another controller may have carried it out.
+        // A due announcement that is gone is no dispute, because another controller may have
+        // carried it out.
         let cutoff_ms = self.grace_cutoff_ms(state);
         state
             .announcements
@@ -263,7 +288,10 @@ impl Tiers {
         Ok(bucket.delete(&disputed_names).await?)
     }
 
-    /// Writes an announcement to the bucket that lists the unneeded objects which are neither announced nor deleted yet. They are deleted after a grace period, unless a clone of the cluster objects. Does nothing while the clock is unconfirmed, deletions are paused, or the last announcement is recent.
+    /// Writes an announcement to the bucket that lists the unneeded objects which are neither
+    /// announced nor deleted yet. They are deleted after a grace period, unless a clone of the
+    /// cluster objects. Does nothing while the clock is unconfirmed, deletions are paused, or the
+    /// last announcement is recent.
     async fn announce_deletions(
         &self,
         bucket: &Bucket,
@@ -314,7 +342,8 @@ impl Tiers {
                         .insert(name, DeletionAnnouncement { time_ms, garbage }),
                 );
             }
-            // Without a grace period, delete even though the announcement failed. That lets an operator free space in a full bucket.
+            // Without a grace period, delete even though the announcement failed. That lets an
+            // operator free space in a full bucket.
             Err(_) if grace_ms == 0 => {
                 self.delete_garbage(bucket, cluster_prefix, state, garbage)
                     .await?;
@@ -327,7 +356,9 @@ impl Tiers {
         Ok(())
     }
 
-    /// Carries out the announced deletions of objects whose grace period is over, and removes each announcement that is complete. None is due while the node's clock is unconfirmed. Returns the first failure.
+    /// Carries out the announced deletions of objects whose grace period is over, and removes each
+    /// announcement that is complete. None is due while the node's clock is unconfirmed. Returns
+    /// the first failure.
     async fn execute_due_deletions(
         &self,
         bucket: &Bucket,
@@ -363,7 +394,9 @@ impl Tiers {
         result
     }
 
-    /// Deletes the objects in the bucket that `garbage` lists, for a limited number of partitions. Returns whether nothing is left for a later call. Stops if it finds uploads of a clone, which pause deletions. A failure under one prefix does not hold up the others.
+    /// Deletes the objects in the bucket that `garbage` lists, for a limited number of partitions.
+    /// Returns whether nothing is left for a later call. Stops if it finds uploads of a clone,
+    /// which pause deletions. A failure under one prefix does not hold up the others.
     #[env::boxed]
     async fn delete_garbage(
         &self,
@@ -372,7 +405,8 @@ impl Tiers {
         state: &mut SweepState,
         mut garbage: Garbage,
     ) -> Result<bool, TieringError> {
-        // The announcement may be a clone's, so only what this cluster no longer needs either is deleted.
+        // The announcement may be a clone's, so only what this cluster no longer needs either is
+        // deleted.
         let image = self.node().image();
         garbage.subtract(&state.deleted);
         garbage.partitions.retain(|(generation, _), _| {
@@ -386,7 +420,8 @@ impl Tiers {
         let is_complete =
             garbage.partitions.len() <= PARTITIONS_PER_SWEEP_MAX && garbage.generations.is_empty();
 
-        // After a failure, `verify_cluster_prefix` tells whether the whole bucket is unusable, which ends the call.
+        // After a failure, `verify_cluster_prefix` tells whether the whole bucket is unusable,
+        // which ends the call.
         let mut result = Ok(());
         for ((generation, partition_index), bounds) in garbage
             .partitions
@@ -448,7 +483,9 @@ impl Tiers {
         result.map(|()| is_complete)
     }
 
-    /// Deletes some objects under the prefix of a deleted topic in the bucket. Once the prefix has stayed empty for `LATE_UPLOAD_WINDOW`, in which a last upload could still land, the metadata forgets it.
+    /// Deletes some objects under the prefix of a deleted topic in the bucket. Once the prefix has
+    /// stayed empty for `LATE_UPLOAD_WINDOW`, in which a last upload could still land, the metadata
+    /// forgets it.
     async fn delete_topic_objects(
         &self,
         bucket: &Bucket,
@@ -486,7 +523,8 @@ impl Tiers {
     }
 }
 
-/// Reads the object `name`, which announces a deletion, from the bucket. Its name begins with its time. `None` if it is gone, damaged or no announcement; no cluster acts on it then.
+/// Reads the object `name`, which announces a deletion, from the bucket. Its name begins with its
+/// time. `None` if it is gone, damaged or no announcement; no cluster acts on it then.
 async fn read_announcement(
     bucket: &Bucket,
     name: &str,

@@ -1,6 +1,8 @@
-//! Uploads a partition's records from the exact offset at which the bucket's records end, wherever this replica's segments end.
+//! Uploads a partition's records from the exact offset at which the bucket's records end, wherever
+//! this replica's segments end.
 //!
-//! The order is: objects, manifest, metadata. After a crash between them, the next leader stores the same records again.
+//! The order is: objects, manifest, metadata. After a crash between them, the next leader stores
+//! the same records again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use super::{MissingPrefix, TieringError, TieringJob, Tiers, manifest_prefix};
 
 /// Objects in one commit. Other partitions are served after that.
 const OBJECTS_PER_COMMIT: usize = 32;
-/// How many of the newest [`RemoteLogRange::loss_boundaries`], the leader epochs that may have begun after a truncation, are retained.
+/// How many of the newest [`RemoteLogRange::loss_boundaries`], the leader epochs that may have
+/// begun after a truncation, are retained.
 const TRUNCATION_EPOCHS_MAX: usize = 64;
 /// The least pause between two listings for a hole in a manifest.
 const LISTING_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -38,7 +41,9 @@ struct ObjectSummary {
 }
 
 impl Tiers {
-    /// Measures which records of a partition wait for their upload to tiered storage, and stores that as the job's backlog. Those are the stable records of closed segments. It opens no log that had nothing waiting and has not changed since.
+    /// Measures which records of a partition wait for their upload to tiered storage, and stores
+    /// that as the job's backlog. Those are the stable records of closed segments. It opens no log
+    /// that had nothing waiting and has not changed since.
     pub(super) async fn measure_backlog(&self, job: &mut TieringJob) -> Result<(), TieringError> {
         let uploaded_end = job.partition.remote_log().map(|remote_log| remote_log.end);
         let previous = std::mem::take(&mut job.state.backlog);
@@ -63,7 +68,8 @@ impl Tiers {
             let closed_end = log
                 .active_base_offset()
                 .max(log.preview_retention(last_stable)?.0);
-            // Delayed records that still wait are not uploaded. After a recovery they could be only in the bucket, where the scheduler of delays does not find them.
+            // Delayed records that still wait are not uploaded. After a recovery they could be only
+            // in the bucket, where the scheduler of delays does not find them.
             let limit = last_stable.min(observer.upload_limit(partition, log)?);
             let empty_backlog = UploadBacklog {
                 uploaded_end,
@@ -92,7 +98,10 @@ impl Tiers {
         });
 
         job.state.backlog = measurement.await?;
-        // A topic with delayed delivery uploads nothing while a replica is out of sync. That replica may have a delayed record, and lack the later copy with which it was rescheduled or delivered. If a recovery made it the leader, its log would continue after the uploaded records, and the scheduler of delays would not find that record.
+        // A topic with delayed delivery uploads nothing while a replica is out of sync. That
+        // replica may have a delayed record, and lack the later copy with which it was rescheduled
+        // or delivered. If a recovery made it the leader, its log would continue after the uploaded
+        // records, and the scheduler of delays would not find that record.
         let image = self.node().image();
         let partition_image = image
             .topic_by_id(job.leader_partition.topic)
@@ -109,7 +118,9 @@ impl Tiers {
         Ok(())
     }
 
-    /// Rebuilds a partition's manifest (the list of its objects in the bucket) if it is lost or has a hole. Also if the local log starts after the uploads that the metadata knows, which has then forgotten some, as after `cluster recover`.
+    /// Rebuilds a partition's manifest (the list of its objects in the bucket) if it is lost or has
+    /// a hole. Also if the local log starts after the uploads that the metadata knows, which has
+    /// then forgotten some, as after `cluster recover`.
     pub(super) async fn repair_manifest(
         &self,
         job: &mut TieringJob,
@@ -128,7 +139,8 @@ impl Tiers {
                 self.rebuild_manifest(job, prefix, Some(remote), ANY_SIZE)
                     .await
             }
-            // The manifest has a hole. Rebuild it now and then, because somebody may have put the object back. The result counts only if it has more bytes.
+            // The manifest has a hole. Rebuild it now and then, because somebody may have put the
+            // object back. The result counts only if it has more bytes.
             Some(remote)
                 if missing_part == Some(MissingPart::Entry) && now >= job.state.next_listing =>
             {
@@ -146,7 +158,9 @@ impl Tiers {
         }
     }
 
-    /// In a read-only copy of a cluster: rebuilds a partition's manifest (the list of its objects) if the original has deleted it. The result is only cached, because this cluster must not write to the bucket.
+    /// In a read-only copy of a cluster: rebuilds a partition's manifest (the list of its objects)
+    /// if the original has deleted it. The result is only cached, because this cluster must not
+    /// write to the bucket.
     pub(super) async fn repair_manifest_in_memory(
         &self,
         job: &TieringJob,
@@ -167,7 +181,9 @@ impl Tiers {
         Ok(())
     }
 
-    /// What consumers have found missing in the bucket of a partition's current manifest or its objects; `None` if nothing. The loss of a manifest is forgotten by this call, so the caller has to rebuild it.
+    /// What consumers have found missing in the bucket of a partition's current manifest or its
+    /// objects; `None` if nothing. The loss of a manifest is forgotten by this call, so the caller
+    /// has to rebuild it.
     fn take_missing_part(&self, remote_log: &RemoteLogRange) -> Option<MissingPart> {
         let mut missing_part = None;
         // The closure returns whether to keep the loss on record.
@@ -185,7 +201,9 @@ impl Tiers {
         missing_part
     }
 
-    /// Builds a partition's manifest up to the offset `end` from the names of the objects in the bucket. Prefers a chain of objects whose size matches `remote`, the state in the metadata, because that leaves out the uploads of a clone.
+    /// Builds a partition's manifest up to the offset `end` from the names of the objects in the
+    /// bucket. Prefers a chain of objects whose size matches `remote`, the state in the metadata,
+    /// because that leaves out the uploads of a clone.
     async fn manifest_from_listing(
         &self,
         prefix: &RemotePartition,
@@ -204,7 +222,9 @@ impl Tiers {
         prefix.rebuild(offsets, now_ms).await
     }
 
-    /// Rebuilds a partition's manifest (the list of its objects in the bucket) from the names of the objects, and commits it to the metadata. `remote` is what the metadata says so far. Changes nothing if the objects have less than `bytes_min` in all.
+    /// Rebuilds a partition's manifest (the list of its objects in the bucket) from the names of
+    /// the objects, and commits it to the metadata. `remote` is what the metadata says so far.
+    /// Changes nothing if the objects have less than `bytes_min` in all.
     #[env::boxed]
     async fn rebuild_manifest(
         &self,
@@ -257,7 +277,9 @@ impl Tiers {
             .await
     }
 
-    /// Uploads the oldest records of a partition that wait for tiered storage, up to `OBJECTS_PER_COMMIT` objects. Then commits a manifest with the new objects, also if a later one has failed. Returns whether more records wait.
+    /// Uploads the oldest records of a partition that wait for tiered storage, up to
+    /// `OBJECTS_PER_COMMIT` objects. Then commits a manifest with the new objects, also if a later
+    /// one has failed. Returns whether more records wait.
     pub(super) async fn upload_backlog(
         &self,
         job: &mut TieringJob,
@@ -304,7 +326,8 @@ impl Tiers {
                 new_remote.crossing_transactions.extend(open_transaction);
             }
 
-            // It also lists the leader epochs that may have begun after a truncation, with their first offsets.
+            // It also lists the leader epochs that may have begun after a truncation, with their
+            // first offsets.
             for (epoch, first_offset) in epochs {
                 let previous_epoch = new_remote.last_epoch.replace(epoch.0).unwrap_or(-1);
                 if previous_epoch < epoch.0
@@ -334,10 +357,11 @@ impl Tiers {
         upload_result.map(|()| has_more)
     }
 
-    /// Reads the manifest, which lists a partition's objects in the bucket. `uploaded` is what the metadata says about those objects.
-    /// Returns `None` if it names no manifest.
+    /// Reads the manifest, which lists a partition's objects in the bucket. `uploaded` is what the
+    /// metadata says about those objects. Returns `None` if it names no manifest.
     ///
-    /// If the manifest is missing or damaged, rebuilds it and still fails, so that the next attempt starts from the new metadata.
+    /// If the manifest is missing or damaged, rebuilds it and still fails, so that the next attempt
+    /// starts from the new metadata.
     pub(super) async fn load_manifest(
         &self,
         job: &TieringJob,
@@ -368,7 +392,9 @@ impl Tiers {
         }
     }
 
-    /// Stores `manifest`, the list of a partition's objects, in the bucket as the next revision. Then commits it to the metadata with the offsets of `new_remote`, provided that `previous` is still the state there.
+    /// Stores `manifest`, the list of a partition's objects, in the bucket as the next revision.
+    /// Then commits it to the metadata with the offsets of `new_remote`, provided that `previous`
+    /// is still the state there.
     async fn publish_manifest(
         &self,
         job: &TieringJob,
@@ -387,7 +413,8 @@ impl Tiers {
             .map(|object| (object.retention_timestamp_ms(), object.bytes));
         let bytes = prefix.size_from(manifest, new_remote.start).await?;
 
-        // If the last object is lost, it may have had the latest timestamp. Retain that, so that a search for it reaches the hole.
+        // If the last object is lost, it may have had the latest timestamp. Retain that, so that a
+        // search for it reaches the hole.
         let has_last_object = new_remote.end == new_remote.start
             || prefix
                 .find_entry(manifest, new_remote.end - 1, i64::MIN)
@@ -399,7 +426,8 @@ impl Tiers {
             new_remote.max_timestamp
         });
 
-        // Check the cluster's marker object again: if the bucket is a directory that was unmounted meanwhile, the objects went to the wrong disk.
+        // Check the cluster's marker object again: if the bucket is a directory that was unmounted
+        // meanwhile, the objects went to the wrong disk.
         if let Some(bucket) = self.replicas.downloads.bucket() {
             self.verify_cluster_prefix(bucket, MissingPrefix::Ignore)
                 .await?;
@@ -420,7 +448,9 @@ impl Tiers {
         .await
     }
 
-    /// Packs the records at `offsets` into objects and uploads them concurrently, at the configured rate. `epoch` goes into their names. Returns the objects before the first failure, and that failure.
+    /// Packs the records at `offsets` into objects and uploads them concurrently, at the configured
+    /// rate. `epoch` goes into their names. Returns the objects before the first failure, and that
+    /// failure.
     async fn upload_objects(
         &self,
         job: &TieringJob,
@@ -459,7 +489,8 @@ impl Tiers {
             let entry = &object.entry;
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
-            // Pause for the disk's budget for background work, or for the upload rate, whichever is longer.
+            // Pause for the disk's budget for background work, or for the upload rate, whichever is
+            // longer.
             let pause = job.partition.storage().dir.disk_budget().longest_pause(
                 entry.bytes,
                 now.saturating_sub(start_time),
@@ -489,7 +520,8 @@ impl Tiers {
         (uploaded, result)
     }
 
-    /// Counts an upload of `bytes` against the rate of all partitions, and returns the pause that keeps them at that rate.
+    /// Counts an upload of `bytes` against the rate of all partitions, and returns the pause that
+    /// keeps them at that rate.
     fn throttle_upload(&self, bytes: u64, now: Duration) -> Duration {
         let bytes_per_second = self.node().config().remote.upload_rate;
         let mut throttled_until = self.throttled_until.lock();
@@ -499,7 +531,10 @@ impl Tiers {
     }
 }
 
-/// The epoch to put in the names of the objects that this leader uploads. It is usually the leader epoch. But rebuilding a lost manifest prefers the objects with the highest epoch, and a data directory that was rolled back uses its leader epochs again. So this has to be higher than that of any upload which the metadata has forgotten. Lists the bucket only on the first call.
+/// The epoch to put in the names of the objects that this leader uploads. It is usually the leader
+/// epoch. But rebuilding a lost manifest prefers the objects with the highest epoch, and a data
+/// directory that was rolled back uses its leader epochs again. So this has to be higher than that
+/// of any upload which the metadata has forgotten. Lists the bucket only on the first call.
 async fn epoch_for_object_names(
     job: &mut TieringJob,
     prefix: &RemotePartition,
@@ -532,7 +567,9 @@ async fn epoch_for_object_names(
     ))
 }
 
-/// Builds one object for tiered storage from the first batches at `offsets`. Returns what the manifest and the metadata need to know of it, and its content. `None` if no batch ends among the offsets. `epoch` goes into the object's name.
+/// Builds one object for tiered storage from the first batches at `offsets`. Returns what the
+/// manifest and the metadata need to know of it, and its content. `None` if no batch ends among the
+/// offsets. `epoch` goes into the object's name.
 fn build_object(
     log: &Log,
     offsets: Range<Offset>,
@@ -586,7 +623,8 @@ fn build_object(
     let aborted = log.aborted_transactions(object_offsets.start, object_offsets.end)?;
     let transactions =
         Vec::from_iter(draft.transactions.iter().map(|(producer_id, open_epoch)| {
-            // A transaction that is open at the end of the object is committed, unless it is aborted at a later offset.
+            // A transaction that is open at the end of the object is committed, unless it is
+            // aborted at a later offset.
             let is_committed = !aborted.iter().any(|transaction| {
                 transaction.producer_id == *producer_id
                     && transaction.marker_offset >= object_offsets.end

@@ -69,7 +69,8 @@ pub(crate) fn acls_for_tag(user: &str, tag: &str) -> Vec<Acl> {
 }
 
 impl Permission {
-    /// Converts a RabbitMQ permission to the three ACLs that allow configuring, writing and reading. Fails for an invalid user name or regular expression.
+    /// Converts a RabbitMQ permission to the three ACLs that allow configuring, writing and
+    /// reading. Fails for an invalid user name or regular expression.
     pub(crate) fn to_acls(&self) -> Result<Vec<Acl>> {
         validate_user_name(&self.user)?;
         let to_acl = |(action, pattern): (Action, &String)| {
@@ -94,7 +95,8 @@ impl Permission {
     }
 }
 
-/// Returns the existing ACLs that represent the RabbitMQ permission of `user` in a virtual host. Each has a regular expression for the names of queues and exchanges.
+/// Returns the existing ACLs that represent the RabbitMQ permission of `user` in a virtual host.
+/// Each has a regular expression for the names of queues and exchanges.
 pub(crate) fn permission_acls(policy: &Policy, user: &str, vhost: &str) -> Vec<Acl> {
     let vhost = escaped_host(vhost);
     policy
@@ -109,7 +111,8 @@ pub(crate) fn permission_acls(policy: &Policy, user: &str, vhost: &str) -> Vec<A
 }
 
 impl AmqpAgent {
-    /// Returns the RabbitMQ tags for which a user has all ACLs. `monitoring` is left out for an administrator, because it is implied.
+    /// Returns the RabbitMQ tags for which a user has all ACLs. `monitoring` is left out for an
+    /// administrator, because it is implied.
     pub(crate) fn user_tags(&self, user: &str) -> Vec<&'static str> {
         let policy = self.gateway().guard().policy();
         if self.is_super_user(user) {
@@ -133,7 +136,8 @@ impl AmqpAgent {
             .collect()
     }
 
-    /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from RabbitMQ, which can read no other.
+    /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from
+    /// RabbitMQ, which can read no other.
     pub(crate) fn rabbitmq_users(&self) -> Result<Vec<Json>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
@@ -146,8 +150,8 @@ impl AmqpAgent {
         Ok(users.collect())
     }
 
-    /// Derives the RabbitMQ permissions of all users from their ACLs. ACLs that apply to only one client address are left out, because a
-    /// permission would apply to all addresses.
+    /// Derives the RabbitMQ permissions of all users from their ACLs. ACLs that apply to only one
+    /// client address are left out, because a permission would apply to all addresses.
     pub(crate) fn rabbitmq_permissions(&self) -> Result<Vec<Permission>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();

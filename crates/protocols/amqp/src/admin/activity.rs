@@ -68,7 +68,8 @@ impl AmqpAgent {
         })
     }
 
-    /// Asks the leader of each partition of a queue for its delivery rate, settlement rate and consumers, and adds them up. The publish rate stays zero.
+    /// Asks the leader of each partition of a queue for its delivery rate, settlement rate and
+    /// consumers, and adds them up. The publish rate stays zero.
     pub(crate) async fn consumer_activity(&self, queue: &Queue) -> Result<Activity> {
         let requests = self
             .queue_manager

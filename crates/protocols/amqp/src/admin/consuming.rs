@@ -28,7 +28,9 @@ struct CliConsumer {
 }
 
 impl AmqpAgent {
-    /// Starts a consumer for the command line, and returns the token with which the command polls it. Without an `exchange`, `name` is the queue. With one, `name` is a binding key for a new queue that ends with the subscription.
+    /// Starts a consumer for the command line, and returns the token with which the command polls
+    /// it. Without an `exchange`, `name` is the queue. With one, `name` is a binding key for a new
+    /// queue that ends with the subscription.
     #[env::boxed]
     pub async fn start_cli_consumer(
         &self,
@@ -39,7 +41,8 @@ impl AmqpAgent {
         subscriptions::open(self, self.open_cli_consumer(vhost, exchange, name)).await
     }
 
-    /// Subscribes to the queue `name`, or with an `exchange` to a new exclusive queue that is bound with the key `name`.
+    /// Subscribes to the queue `name`, or with an `exchange` to a new exclusive queue that is bound
+    /// with the key `name`.
     async fn open_cli_consumer(
         &self,
         vhost: &str,
@@ -99,7 +102,8 @@ impl AmqpAgent {
 }
 
 impl Subscriber for CliConsumer {
-    /// Grants credit for `max` messages, and waits until at least one has arrived. Fails if the subscription ends, or the node closes its connections.
+    /// Grants credit for `max` messages, and waits until at least one has arrived. Fails if the
+    /// subscription ends, or the node closes its connections.
     fn next_messages(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         self.receiver
             .set_flow_control(self.subscription, FlowControl::Credit(max));
@@ -142,7 +146,8 @@ impl Subscriber for CliConsumer {
     /// Releases the unsettled messages, and closes the subscription and the connection.
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            // The operator has not seen the unsettled messages, so their deliveries must not count against a delivery limit.
+            // The operator has not seen the unsettled messages, so their deliveries must not count
+            // against a delivery limit.
             self.receiver.settle(0..=u64::MAX, Outcome::Release, None);
             let close_result = self.receiver.close().await;
             self.connection.close().await;

@@ -1,6 +1,8 @@
 //! Tells the queues that hold dead letters from those that only pass messages on.
 //!
-//! Applications delay and retry messages in *delay queues*: queues with a TTL and a dead-letter exchange. Celery's countdowns are a chain of them. A message on its way through delay queues to a work queue has not failed, and a redrive would run it twice.
+//! Applications delay and retry messages in *delay queues*: queues with a TTL and a dead-letter
+//! exchange. Celery's countdowns are a chain of them. A message on its way through delay queues to
+//! a work queue has not failed, and a redrive would run it twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +16,14 @@ pub(crate) type QualifiedName<'a> = (&'a str, &'a str);
 pub(crate) enum DeadLetterContent {
     /// Rejected messages that wait for their return to a work queue.
     Retried,
-    /// Messages that come only from delay queues, on their way to a consumer. Only those that a consumer of a delay queue has rejected are dead letters.
+    /// Messages that come only from delay queues, on their way to a consumer. Only those that a
+    /// consumer of a delay queue has rejected are dead letters.
     Delayed,
-    /// Like `Expired`, in a queue that has a TTL and a dead-letter exchange itself. Operators can redrive them, but no alert counts them.
+    /// Like `Expired`, in a queue that has a TTL and a dead-letter exchange itself. Operators can
+    /// redrive them, but no alert counts them.
     ExpiresAgain,
-    /// Messages that come only from delay queues. They are delayed ones while the queue has a consumer, and otherwise dead letters.
+    /// Messages that come only from delay queues. They are delayed ones while the queue has a
+    /// consumer, and otherwise dead letters.
     Expired,
     /// Dead letters.
     Failed,
@@ -30,9 +35,11 @@ enum RouteNode<'a> {
     Queue(QualifiedName<'a>),
 }
 
-/// Finds the queues that a dead-letter exchange routes to, and says for each whether it holds failed messages, or only ones that are delayed or retried.
+/// Finds the queues that a dead-letter exchange routes to, and says for each whether it holds
+/// failed messages, or only ones that are delayed or retried.
 ///
-/// A *delay queue* has a TTL and a dead-letter exchange. A *work queue* is one that consumers are expected to read.
+/// A *delay queue* has a TTL and a dead-letter exchange. A *work queue* is one that consumers are
+/// expected to read.
 pub(crate) fn classify_dead_letter_queues(
     topology: &Topology,
 ) -> BTreeMap<QualifiedName<'_>, DeadLetterContent> {
@@ -48,7 +55,8 @@ pub(crate) fn classify_dead_letter_queues(
         }
     }
 
-    // A queue is a work queue if it produces dead letters itself, or (below) if publishers reach it too.
+    // A queue is a work queue if it produces dead letters itself, or (below) if publishers reach it
+    // too.
     let produces_failures =
         |queue: &Queue| !is_delay_queue(queue) && dead_letter_destination(queue).is_some();
     let mut work_queues = BTreeSet::from_iter(
@@ -114,7 +122,8 @@ fn raise_content<'a>(
     *current = content.max(*current);
 }
 
-/// Returns `work_queues` with all exchanges and delay queues (TTL plus dead-letter exchange) from which a message can reach one of them. It searches the routes backwards.
+/// Returns `work_queues` with all exchanges and delay queues (TTL plus dead-letter exchange) from
+/// which a message can reach one of them. It searches the routes backwards.
 fn nodes_leading_to<'a>(
     topology: &'a Topology,
     work_queues: &BTreeSet<QualifiedName<'a>>,
@@ -176,7 +185,8 @@ fn is_delay_queue(
     queue_arguments.message_ttl_ms.is_some() && queue_arguments.dead_letter_exchange.is_some()
 }
 
-/// Returns the exchange or queue that gets the dead letters of a queue first. `None` if it has no dead-letter exchange.
+/// Returns the exchange or queue that gets the dead letters of a queue first. `None` if it has no
+/// dead-letter exchange.
 fn dead_letter_destination(queue: &Queue) -> Option<RouteNode<'_>> {
     let vhost = &*queue.declaration.name.host;
     Some(

@@ -87,7 +87,8 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
-/// Appends a JSON value to an AMQP field table: as a field if it has a `name`, and otherwise as an item of an array.
+/// Appends a JSON value to an AMQP field table: as a field if it has a `name`, and otherwise as an
+/// item of an array.
 fn append_json_value(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     let mut nested = TableBuilder::default();
     let value = match json {
@@ -139,7 +140,8 @@ pub(crate) fn field_to_json(value: Value<'_>) -> Json {
     }
 }
 
-/// Converts an encoded field table to JSON, without the fields that the broker has added for itself.
+/// Converts an encoded field table to JSON, without the fields that the broker has added for
+/// itself.
 pub(crate) fn table_to_json(table: &[u8]) -> Arguments {
     topology::parse_table(table)
         .filter(|(name, _)| {
@@ -211,7 +213,8 @@ impl BindingDefinition {
     }
 }
 
-/// Reads the field `tags` of an entry. RabbitMQ writes it as a list, and before version 3.9 as one comma-separated string.
+/// Reads the field `tags` of an entry. RabbitMQ writes it as a list, and before version 3.9 as one
+/// comma-separated string.
 pub(crate) fn parse_tags(entry: &Json) -> Vec<&str> {
     let list_items = entry["tags"]
         .as_array()
@@ -224,7 +227,8 @@ pub(crate) fn parse_tags(entry: &Json) -> Vec<&str> {
     tags.map(str::trim).filter(|tag| !tag.is_empty()).collect()
 }
 
-/// Deserializes a JSON object of a RabbitMQ definitions file. Null fields and an empty list of arguments count as absent, because some tools write those for no arguments.
+/// Deserializes a JSON object of a RabbitMQ definitions file. Null fields and an empty list of
+/// arguments count as absent, because some tools write those for no arguments.
 pub(crate) fn parse_definition<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
     let fields = entry
         .as_object_mut()

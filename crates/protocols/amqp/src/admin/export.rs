@@ -14,7 +14,9 @@ use crate::agent::AmqpAgent;
 use crate::naming::exchange_resource;
 
 impl AmqpAgent {
-    /// Builds a RabbitMQ definitions file: for all virtual hosts with their users, or for one virtual host without users. Exclusive queues and their bindings are left out, because they end with their connection.
+    /// Builds a RabbitMQ definitions file: for all virtual hosts with their users, or for one
+    /// virtual host without users. Exclusive queues and their bindings are left out, because they
+    /// end with their connection.
     pub fn export_definitions(&self, vhost: Option<&str>) -> Result<Json> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.require_vhost_exists(vhost)?;
@@ -46,7 +48,8 @@ impl AmqpAgent {
             is_exported(&binding.source.host) && has_non_exclusive_target(binding)
         });
         let with_explicit_type = |mut queue: QueueDefinition| {
-            // Without an explicit type, an import would give the queue the default type of its virtual host.
+            // Without an explicit type, an import would give the queue the default type of its
+            // virtual host.
             queue
                 .arguments
                 .entry("x-queue-type")
@@ -96,7 +99,8 @@ impl AmqpAgent {
         Ok(file)
     }
 
-    /// Builds the `parameters` section of a definitions file: the operator policies and the limits of one virtual host, or (with `None`) of all.
+    /// Builds the `parameters` section of a definitions file: the operator policies and the limits
+    /// of one virtual host, or (with `None`) of all.
     fn export_parameters(&self, vhost: Option<&str>) -> Result<Vec<Json>> {
         let policies = self.list_operator_policies(vhost)?.into_iter().map(|policy| {
             let value = json!({ "pattern": policy.pattern, "apply-to": policy.apply_to, "priority": policy.priority, "definition": policy.definition });
@@ -109,10 +113,11 @@ impl AmqpAgent {
         Ok(policies.chain(limits).collect())
     }
 
-    /// Exports the ACLs that deny access. Returns two JSON lists: the topic permissions (including `existing_permissions`), and notes for the operator.
+    /// Exports the ACLs that deny access. Returns two JSON lists: the topic permissions (including
+    /// `existing_permissions`), and notes for the operator.
     ///
-    /// A denial on a topic exchange becomes a topic permission that no routing key matches. RabbitMQ cannot express other denials, so each
-    /// of those becomes a note.
+    /// A denial on a topic exchange becomes a topic permission that no routing key matches.
+    /// RabbitMQ cannot express other denials, so each of those becomes a note.
     fn export_deny_acls(&self, existing_permissions: &[TopicPermissionDefinition]) -> (Json, Json) {
         let image = self.gateway().image();
         let policy = self.gateway().guard().policy();

@@ -1,4 +1,5 @@
-//! Imports a definitions file of RabbitMQ. An entry that is rejected does not stop the others, and a second import changes nothing.
+//! Imports a definitions file of RabbitMQ. An entry that is rejected does not stop the others, and
+//! a second import changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +30,9 @@ use crate::session::connection::BindingChange;
 
 /// The most declarations in flight at a time. The metadata quorum commits them together.
 const CONCURRENT_DECLARATIONS_MAX: usize = 64;
-/// The steps of an import that follow the users, in order, each with the section of the file that it reads. Default types precede the
-/// queues, because a queue without a type gets the default. Limits come last, because a virtual host can have more queues than its limit
-/// allows now.
+/// The steps of an import that follow the users, in order, each with the section of the file that
+/// it reads. Default types precede the queues, because a queue without a type gets the default.
+/// Limits come last, because a virtual host can have more queues than its limit allows now.
 const IMPORT_STEPS: [(ImportStep, &str); 8] = [
     (ImportStep::Vhost, "vhosts"),
     (ImportStep::DefaultQueueType, "vhosts"),
@@ -144,7 +145,9 @@ impl ImportReport {
 }
 
 impl ImportEntry {
-    /// Parses an entry of a RabbitMQ definitions file for one step of the import. Returns `None` if the step has nothing to do for the entry. An entry that names no virtual host goes into `vhost`.
+    /// Parses an entry of a RabbitMQ definitions file for one step of the import. Returns `None` if
+    /// the step has nothing to do for the entry. An entry that names no virtual host goes into
+    /// `vhost`.
     fn parse(step: ImportStep, entry: &Json, vhost: &str) -> Result<Option<ImportEntry>> {
         let mut entry = Json::Object(parse_definition(entry.clone())?);
         if entry["vhost"].is_null() {
@@ -158,7 +161,8 @@ impl ImportEntry {
             ImportStep::Policy => ImportEntry::Policy(parse_definition(entry)?),
             ImportStep::Exchange => ImportEntry::Exchange(parse_definition(entry)?),
             ImportStep::Queue => ImportEntry::Queue(parse_definition(entry)?),
-            // Every queue has its binding from the default exchange already. `GET /api/bindings` lists those.
+            // Every queue has its binding from the default exchange already. `GET /api/bindings`
+            // lists those.
             ImportStep::Binding if entry["source"] == "" => return Ok(None),
             ImportStep::Binding => ImportEntry::Binding(parse_definition(entry)?),
             ImportStep::Description => {
@@ -188,7 +192,8 @@ impl ImportEntry {
                 let default_type = [&entry, &entry["metadata"]]
                     .into_iter()
                     .find_map(|source| source["default_queue_type"].as_str());
-                // `classic` is the default already. An invalid type stays, so that the import reports it.
+                // `classic` is the default already. An invalid type stays, so that the import
+                // reports it.
                 return Ok(default_type
                     .filter(|queue_type| !matches!(parse_is_quorum(queue_type), Ok(false)))
                     .map(|queue_type| ImportEntry::DefaultQueueType(name, queue_type.to_owned())));
@@ -196,16 +201,19 @@ impl ImportEntry {
         }))
     }
 
-    /// Whether this is an exchange that every virtual host has. RabbitMQ exports some of those, such as the ones for logs and traces.
+    /// Whether this is an exchange that every virtual host has. RabbitMQ exports some of those,
+    /// such as the ones for logs and traces.
     fn is_predeclared(&self) -> bool {
         matches!(self, ImportEntry::Exchange(exchange) if exchange.name.is_empty() || exchange.name.starts_with("amq."))
     }
 }
 
 impl AmqpAgent {
-    /// Imports a RabbitMQ definitions file, and reports what was added, rejected and left out. Entries without a virtual host go into `vhost`.
+    /// Imports a RabbitMQ definitions file, and reports what was added, rejected and left out.
+    /// Entries without a virtual host go into `vhost`.
     ///
-    /// Users, policies and parameters are imported only if the caller may alter the cluster. A dry run finds the same errors, except those for missing permissions.
+    /// Users, policies and parameters are imported only if the caller may alter the cluster. A dry
+    /// run finds the same errors, except those for missing permissions.
     pub async fn import_definitions(
         &self,
         file: &Json,
@@ -341,7 +349,8 @@ impl AmqpAgent {
         Ok(report)
     }
 
-    /// Applies one parsed entry of a definitions file. Returns whether the entry has changed anything, or `None` if there was no entry.
+    /// Applies one parsed entry of a definitions file. Returns whether the entry has changed
+    /// anything, or `None` if there was no entry.
     async fn apply_entry(&self, entry: Result<Option<ImportEntry>>) -> Result<Option<bool>> {
         Ok(Some(match entry? {
             None => return Ok(None),
@@ -364,7 +373,8 @@ impl AmqpAgent {
         }))
     }
 
-    /// Sets RabbitMQ parameters (limits, descriptions or topic permissions), or only validates them in a dry run. Returns whether any of them is a change.
+    /// Sets RabbitMQ parameters (limits, descriptions or topic permissions), or only validates them
+    /// in a dry run. Returns whether any of them is a change.
     async fn import_parameters(
         &self,
         parameters: Vec<Parameter>,
@@ -382,7 +392,8 @@ impl AmqpAgent {
         Ok(is_changed)
     }
 
-    /// Applies an entry of a definitions file to a copy of the topology, for a dry run. Returns whether the entry changes the copy.
+    /// Applies an entry of a definitions file to a copy of the topology, for a dry run. Returns
+    /// whether the entry changes the copy.
     fn dry_run_entry(&self, topology_copy: &mut Topology, entry: &ImportEntry) -> Result<bool> {
         let request = match entry {
             _ if entry.is_predeclared() => return Ok(false),
@@ -456,9 +467,11 @@ impl AmqpAgent {
         Ok(topology_copy.dry_run(request)?)
     }
 
-    /// Imports the topic permissions and the limits from a RabbitMQ definitions file. This runs before the users get their permissions, so that they are never unrestricted.
+    /// Imports the topic permissions and the limits from a RabbitMQ definitions file. This runs
+    /// before the users get their permissions, so that they are never unrestricted.
     ///
-    /// A topic permission that cannot be set becomes a deny ACL in `accounts`, so that its user gains nothing.
+    /// A topic permission that cannot be set becomes a deny ACL in `accounts`, so that its user
+    /// gains nothing.
     async fn import_user_restrictions(
         &self,
         file: &Json,
@@ -541,7 +554,8 @@ impl AmqpAgent {
         Ok(())
     }
 
-    /// Imports the users of a RabbitMQ definitions file with their passwords, tags and permissions, and adds the results to `report`. Skips `guest` and super users.
+    /// Imports the users of a RabbitMQ definitions file with their passwords, tags and permissions,
+    /// and adds the results to `report`. Skips `guest` and super users.
     async fn import_users(
         &self,
         file: &Json,
@@ -653,7 +667,8 @@ impl AmqpAgent {
     }
 }
 
-/// Adds the password hash of a user entry and the ACLs for its RabbitMQ tags to `accounts`, with notes on what is not carried over.
+/// Adds the password hash of a user entry and the ACLs for its RabbitMQ tags to `accounts`, with
+/// notes on what is not carried over.
 fn collect_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> Result<()> {
     let name = string_field(entry, "name");
     match string_field(entry, "password_hash") {
@@ -683,7 +698,8 @@ fn collect_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) 
     Ok(())
 }
 
-/// Replaces a RabbitMQ topic permission with ACLs that deny the whole exchange, one for each action whose pattern `is_denied` selects. Adds a note with `reason` for each.
+/// Replaces a RabbitMQ topic permission with ACLs that deny the whole exchange, one for each action
+/// whose pattern `is_denied` selects. Adds a note with `reason` for each.
 fn deny_acls_for(
     permission: &TopicPermissionDefinition,
     is_denied: fn(&str) -> bool,
@@ -712,7 +728,8 @@ fn deny_acls_for(
     denied_actions.map(deny).collect()
 }
 
-/// Reports what an import has not carried over: policy keys without effect, unsupported parameters, and unknown sections.
+/// Reports what an import has not carried over: policy keys without effect, unsupported parameters,
+/// and unknown sections.
 fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportReport) {
     for entry in section_entries(file, "policies") {
         let Ok(policy) = parse_definition::<PolicyDefinition>(entry.clone())

@@ -14,7 +14,8 @@ use super::default_queue_type_name;
 use super::definitions::parse_tags;
 use crate::agent::AmqpAgent;
 
-/// The stored value of a negative limit, which means no limit. It is stored because tools expect to read it back.
+/// The stored value of a negative limit, which means no limit. It is stored because tools expect to
+/// read it back.
 const UNLIMITED: u64 = u64::MAX;
 
 /// The routing keys that a user may use at a topic exchange.
@@ -79,7 +80,8 @@ impl LimitScope {
         limit.ok_or_else(|| Kind::Invalid.error(format_args!("the limits are {one} and {other}")))
     }
 
-    /// Parses the value of the limit `key` for the virtual host or the user `name`. A negative value means no limit.
+    /// Parses the value of the limit `key` for the virtual host or the user `name`. A negative
+    /// value means no limit.
     pub(crate) fn parse_limit(self, name: &str, key: &str, value: &Json) -> Result<Parameter> {
         let max = value.as_i64().or_else(|| value.as_str()?.parse().ok());
         let max = max.ok_or_else(|| Kind::Invalid.error("a limit is a whole number"))?;
@@ -90,7 +92,8 @@ impl LimitScope {
     }
 }
 
-/// Reads a JSON object. Also accepts a list of name-value pairs, which is how RabbitMQ writes some objects.
+/// Reads a JSON object. Also accepts a list of name-value pairs, which is how RabbitMQ writes some
+/// objects.
 pub(crate) fn parse_object(value: &Json) -> Map<String, Json> {
     let pairs = value.as_array().into_iter().flatten();
     let pair_entries =
@@ -100,7 +103,8 @@ pub(crate) fn parse_object(value: &Json) -> Map<String, Json> {
         .collect()
 }
 
-/// Reads the description and the tags from the JSON of a virtual host. A top-level field overrides the one under `metadata`.
+/// Reads the description and the tags from the JSON of a virtual host. A top-level field overrides
+/// the one under `metadata`.
 pub(crate) fn parse_vhost_description(entry: &Json) -> Description {
     let mut description = Description::default();
     for source in [&entry["metadata"], entry] {
@@ -115,7 +119,8 @@ pub(crate) fn parse_vhost_description(entry: &Json) -> Description {
 }
 
 impl AmqpAgent {
-    /// Sets or removes a RabbitMQ parameter, such as a limit or a topic permission. Returns whether anything has changed. A request without effect is not audited.
+    /// Sets or removes a RabbitMQ parameter, such as a limit or a topic permission. Returns whether
+    /// anything has changed. A request without effect is not audited.
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = format!("{parameter:?}");
@@ -129,7 +134,8 @@ impl AmqpAgent {
         }
     }
 
-    /// Returns the parameter that gives a virtual host the description in `entry`. `None` if it has that description already.
+    /// Returns the parameter that gives a virtual host the description in `entry`. `None` if it has
+    /// that description already.
     #[cfg(all(feature = "amqp", feature = "http"))]
     pub(crate) fn changed_description(&self, vhost: &str, entry: &Json) -> Option<Parameter> {
         let image = self.gateway().image();
@@ -155,7 +161,8 @@ impl AmqpAgent {
         json!({ "name": vhost, "description": text, "tags": tags, "default_queue_type": queue_type, "metadata": metadata })
     }
 
-    /// Returns the limits of each virtual host or user that has any, as RabbitMQ's JSON, where -1 means no limit. The caller checks the permissions.
+    /// Returns the limits of each virtual host or user that has any, as RabbitMQ's JSON, where -1
+    /// means no limit. The caller checks the permissions.
     pub(crate) fn configured_limits(
         &self,
         scope: LimitScope,
@@ -183,7 +190,8 @@ impl AmqpAgent {
         limits_by_name
     }
 
-    /// Lists the RabbitMQ topic permissions of all users, which restrict their routing keys at an exchange.
+    /// Lists the RabbitMQ topic permissions of all users, which restrict their routing keys at an
+    /// exchange.
     pub(crate) fn topic_permissions(&self) -> Result<Vec<TopicPermissionDefinition>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let image = self.gateway().image();

@@ -77,8 +77,9 @@ impl PolicyDefinition {
 }
 
 impl AmqpAgent {
-    /// Fails unless the caller is an administrator, or a policymaker with a permission in the virtual host. The check is strict because a
-    /// policy can redirect the messages of all queues there.
+    /// Fails unless the caller is an administrator, or a policymaker with a permission in the
+    /// virtual host. The check is strict because a policy can redirect the messages of all queues
+    /// there.
     fn require_policymaker(&self, vhost: &str) -> Result<()> {
         // The default exchange, whose name is empty, stands for its virtual host in ACLs.
         let has_vhost_permission =
@@ -94,17 +95,20 @@ impl AmqpAgent {
         }
     }
 
-    /// Lists the policies of one virtual host, or (with `None`) of all that the caller may describe.
+    /// Lists the policies of one virtual host, or (with `None`) of all that the caller may
+    /// describe.
     pub fn list_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
         self.visible_policies(vhost, self.gateway().image().topology().policies())
     }
 
-    /// Lists the operator policies of one virtual host, or (with `None`) of all that the caller may describe.
+    /// Lists the operator policies of one virtual host, or (with `None`) of all that the caller may
+    /// describe.
     pub fn list_operator_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
         self.visible_policies(vhost, self.gateway().image().topology().operator_policies())
     }
 
-    /// Returns the definitions of those `policies` whose virtual host the caller may describe. With `vhost`, only that one counts.
+    /// Returns the definitions of those `policies` whose virtual host the caller may describe. With
+    /// `vhost`, only that one counts.
     fn visible_policies<'a>(
         &self,
         vhost: Option<&str>,
@@ -119,7 +123,8 @@ impl AmqpAgent {
         Ok(visible.map(|policy| (&**policy).into()).collect())
     }
 
-    /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed. A request without effect is not audited.
+    /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed. A request
+    /// without effect is not audited.
     pub async fn set_operator_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.to_policy()?;
@@ -152,11 +157,13 @@ impl AmqpAgent {
         }
     }
 
-    /// Adds or replaces a RabbitMQ policy, which sets arguments of the queues and exchanges that it matches. Returns whether anything has changed.
+    /// Adds or replaces a RabbitMQ policy, which sets arguments of the queues and exchanges that it
+    /// matches. Returns whether anything has changed.
     pub async fn set_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require_policymaker(&definition.vhost)?;
         let policy = definition.to_policy()?;
-        // A policy can redirect messages, so anybody but an administrator needs permission to write to its targets.
+        // A policy can redirect messages, so anybody but an administrator needs permission to write
+        // to its targets.
         if !self.is_allowed(Action::Alter, Resource::CLUSTER) {
             self.require_policy_targets(&policy)?;
         }

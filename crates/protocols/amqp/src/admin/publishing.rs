@@ -30,7 +30,8 @@ pub struct AmqpMessage {
 }
 
 impl AmqpAgent {
-    /// Publishes a persistent message, and returns once its queues have stored it. Fails if no queue is bound for it.
+    /// Publishes a persistent message, and returns once its queues have stored it. Fails if no
+    /// queue is bound for it.
     #[env::boxed]
     pub async fn publish(&self, message: &AmqpMessage) -> Result<()> {
         let AmqpMessage {
@@ -73,7 +74,8 @@ impl AmqpAgent {
         )
     }
 
-    /// Publishes an operator's message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue. Fails if a queue rejects it.
+    /// Publishes an operator's message to a virtual host, and waits until it is stored. Returns
+    /// whether it was routed to any queue. Fails if a queue rejects it.
     pub(crate) async fn publish_and_confirm(
         &self,
         vhost: &str,

@@ -65,7 +65,8 @@ pub enum AmqpRequest {
 impl AdminRequest for AmqpRequest {
     const NAME: &'static str = "routed";
 
-    /// Carries out an administrative request with the caller's permissions, and returns the outcome as JSON.
+    /// Carries out an administrative request with the caller's permissions, and returns the outcome
+    /// as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = AmqpAgent::new(agent);
         match self {

@@ -1,4 +1,5 @@
-//! AMQP and STOMP: virtual hosts, exchanges, bindings and queues. In a path, the virtual host `/` is `%2F`.
+//! AMQP and STOMP: virtual hosts, exchanges, bindings and queues. In a path, the virtual host `/`
+//! is `%2F`.
 
 use crate::agent::AmqpAgent;
 use crate::session::connection::BindingChange;
@@ -127,7 +128,8 @@ async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
     }))
 }
 
-/// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more follow.
+/// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more
+/// follow.
 async fn queues(call: Call, Query(query): Query<Queues>) -> Result<Json<AmqpQueues>> {
     let vhost = call.path_param("vhost");
     let count = page_limit(query.limit, 100)?;

@@ -1,7 +1,8 @@
-//! Encrypts the `BCC` keys that a record keeps for its dead letter, because Kafka's consumers can read every header.
+//! Encrypts the `BCC` keys that a record keeps for its dead letter, because Kafka's consumers can
+//! read every header.
 //!
-//! The secret is in the cluster's metadata. The first node that needs one makes it, and registers it before it stores a record. Nodes
-//! that do so at the same time each add their own.
+//! The secret is in the cluster's metadata. The first node that needs one makes it, and registers
+//! it before it stores a record. Nodes that do so at the same time each add their own.
 
 use std::borrow::Cow;
 
@@ -12,13 +13,16 @@ use gateway::{Kind, Result};
 use super::queue_manager::QueueManager;
 
 const ENCRYPTION_PURPOSE: &str = "bcc";
-/// Random bytes precede the keys, so that nobody can tell whether two messages have the same recipients.
+/// Random bytes precede the keys, so that nobody can tell whether two messages have the same
+/// recipients.
 const SALT_BYTES: usize = 16;
 
 impl QueueManager {
-    /// Encrypts the encoded `BCC` routing keys of a message, because Kafka consumers can read every record header.
+    /// Encrypts the encoded `BCC` routing keys of a message, because Kafka consumers can read every
+    /// record header.
     ///
-    /// If the cluster has no secret yet, this node generates one. So call [`QueueManager::register_bcc_secret`] before the record is stored.
+    /// If the cluster has no secret yet, this node generates one. So call
+    /// [`QueueManager::register_bcc_secret`] before the record is stored.
     pub(crate) fn encrypt_bcc_keys(&self, topology: &Topology, keys: &[u8]) -> Result<Vec<u8>> {
         let random = &self.node().env.random;
         let new_secret = || {
@@ -36,7 +40,8 @@ impl QueueManager {
             .ok_or_else(|| Kind::Failed.error("cannot encrypt the BCC keys"))
     }
 
-    /// Stores the secret for `BCC` routing keys in the cluster's metadata, if this node has generated one that is not there yet. Other nodes need it to decrypt those keys.
+    /// Stores the secret for `BCC` routing keys in the cluster's metadata, if this node has
+    /// generated one that is not there yet. Other nodes need it to decrypt those keys.
     pub(crate) async fn register_bcc_secret(&self) -> Result<()> {
         if let Some(secret) = self.generated_bcc_secret.get()
             && !self
@@ -55,7 +60,8 @@ impl QueueManager {
     }
 }
 
-/// Decrypts the `BCC` routing keys of a record. Returns them unchanged if no secret fits, because releases up to 1.0.0 have stored them unencrypted.
+/// Decrypts the `BCC` routing keys of a record. Returns them unchanged if no secret fits, because
+/// releases up to 1.0.0 have stored them unencrypted.
 pub(super) fn decrypt_bcc_keys<'a>(topology: &Topology, stored_keys: &'a [u8]) -> Cow<'a, [u8]> {
     let salted_keys = topology
         .parameters()

@@ -1,6 +1,8 @@
 //! Hands out the free capacity of a queue that rejects messages at its limit.
 //!
-//! The leader of the queue's partition 0 owns that capacity. A publisher reserves some before it appends, and releases it once a count of the queue includes its messages. Until then they may count twice, so a rejection waits for the reservations that may be its only reason.
+//! The leader of the queue's partition 0 owns that capacity. A publisher reserves some before it
+//! appends, and releases it once a count of the queue includes its messages. Until then they may
+//! count twice, so a rejection waits for the reservations that may be its only reason.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,9 +51,11 @@ pub(crate) struct CapacityReservation {
 }
 
 impl Drop for CapacityReservation {
-    /// Tells the leader of the queue's partition 0, in the background, to release the reserved capacity.
+    /// Tells the leader of the queue's partition 0, in the background, to release the reserved
+    /// capacity.
     fn drop(&mut self) {
-        // If no message has fitted, the leader has reserved nothing. An empty list means that its response is unknown.
+        // If no message has fitted, the leader has reserved nothing. An empty list means that its
+        // response is unknown.
         if !self.message_fits.is_empty() && !self.message_fits.contains(&true) {
             return;
         }
@@ -62,7 +66,8 @@ impl Drop for CapacityReservation {
             token: self.token,
         };
         self.queue_manager.internal_client.spawn(async move {
-            // A failure can be ignored, because a reservation also ends with the validity of its request.
+            // A failure can be ignored, because a reservation also ends with the validity of its
+            // request.
             let _ = queue_manager
                 .call_partition_leader(&queue, 0, &release, CALL_TIME_MAX)
                 .await;
@@ -85,7 +90,9 @@ pub(crate) fn is_full(queue: &Queue, depth: &Depth) -> bool {
 }
 
 impl QueueManager {
-    /// Reserves capacity for messages with these body sizes in a queue that rejects messages at its length or byte limit. The leader of partition 0 decides, and the result says which messages fit.
+    /// Reserves capacity for messages with these body sizes in a queue that rejects messages at its
+    /// length or byte limit. The leader of partition 0 decides, and the result says which messages
+    /// fit.
     #[env::boxed]
     pub(crate) async fn reserve_capacity(
         self: &Arc<QueueManager>,
@@ -93,7 +100,8 @@ impl QueueManager {
         sizes: Vec<i64>,
     ) -> Result<CapacityReservation> {
         let token = self.node().env.random.next_u64();
-        // The guard exists before the request, so that the capacity is also released if this call fails or is cancelled.
+        // The guard exists before the request, so that the capacity is also released if this call
+        // fails or is cancelled.
         let mut reservation = CapacityReservation {
             queue_manager: self.clone(),
             queue: queue.clone(),
@@ -111,9 +119,12 @@ impl QueueManager {
         Ok(reservation)
     }
 
-    /// Reserves capacity in a length-limited queue for a publisher, at the leader of the queue's partition 0. Returns for each message whether it fits.
+    /// Reserves capacity in a length-limited queue for a publisher, at the leader of the queue's
+    /// partition 0. Returns for each message whether it fits.
     ///
-    /// A message that fails only because of other reservations first waits for their release, since their messages may already be stored and so count twice. The reservation ends at the latest when the request's `validity` does.
+    /// A message that fails only because of other reservations first waits for their release, since
+    /// their messages may already be stored and so count twice. The reservation ends at the latest
+    /// when the request's `validity` does.
     pub(super) async fn handle_reserve_capacity(
         self: Arc<QueueManager>,
         request: ReserveCapacity,
@@ -145,7 +156,8 @@ impl QueueManager {
                         *other_token != token && self.node().link().check(validity).is_ok()
                     });
                 });
-                // The reservations are read before the stored messages, so that no message is missing from both.
+                // The reservations are read before the stored messages, so that no message is
+                // missing from both.
                 let mut changes = reservations.by_token.subscribe();
                 let reserved_size = changes
                     .borrow()
@@ -202,7 +214,8 @@ impl QueueManager {
         self.remove_unused_reservations(topic);
     }
 
-    /// Removes a queue's entry from the table of capacity reservations, if it is empty and no request is using it.
+    /// Removes a queue's entry from the table of capacity reservations, if it is empty and no
+    /// request is using it.
     fn remove_unused_reservations(&self, topic: TopicId) {
         let mut table = self.capacity_reservations.0.lock();
         let is_unused = |reservations: &Arc<QueueReservations>| {

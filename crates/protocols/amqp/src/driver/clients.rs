@@ -12,7 +12,8 @@ pub(crate) struct Client {
     pub vhost: Arc<str>,
     /// Its number among the connections of its node.
     pub connection_number: Option<u64>,
-    /// Set after the handshake. An operator's request has no handshake, so it is neither listed nor counted against limits.
+    /// Set after the handshake. An operator's request has no handshake, so it is neither listed nor
+    /// counted against limits.
     pub handshake: OnceLock<HandshakeInfo>,
     channels: Mutex<Vec<Weak<dyn ChannelProbe>>>,
 }
@@ -106,7 +107,9 @@ impl Client {
         open_channels.iter().map(|probe| probe.view()).collect()
     }
 
-    /// Returns how much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels for a channel limit. It counts nothing before its handshake is complete.
+    /// Returns how much this connection counts against a limit: 1 for a connection limit that
+    /// applies to it, or the number of its open channels for a channel limit. It counts nothing
+    /// before its handshake is complete.
     pub(crate) fn limit_usage(&self, limit: &Limit) -> usize {
         let Some(HandshakeInfo { user, .. }) = self.handshake.get() else {
             return 0;

@@ -1,6 +1,8 @@
-//! Publishes the messages that a queue discards to its dead-letter exchange, with RabbitMQ's headers.
+//! Publishes the messages that a queue discards to its dead-letter exchange, with RabbitMQ's
+//! headers.
 //!
-//! A record is finished only after all target queues have its dead letter. So a failover can repeat a dead letter, but loses none.
+//! A record is finished only after all target queues have its dead letter. So a failover can repeat
+//! a dead letter, but loses none.
 
 use std::sync::Arc;
 
@@ -60,7 +62,8 @@ impl DeadLetterCause {
         }
     }
 
-    /// Records in the metrics that the message at `offset` was dropped for this cause, without becoming a dead letter.
+    /// Records in the metrics that the message at `offset` was dropped for this cause, without
+    /// becoming a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
         let details = DropDetails {
@@ -99,21 +102,27 @@ pub(crate) struct DeadLetterAttempt {
     pub to_retry: Vec<DeadLetter>,
     /// The dead letters that can be stored only after a change of a setting, an ACL or a policy.
     pub rejected: Vec<DeadLetter>,
-    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `to_retry`.
+    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills
+    /// this. Others put them in `to_retry`.
     pub unroutable: Vec<DeadLetter>,
-    /// The dead letters without an at-least-once guarantee whose exchange a policy has removed. Their messages become ready again.
+    /// The dead letters without an at-least-once guarantee whose exchange a policy has removed.
+    /// Their messages become ready again.
     pub orphaned: Vec<DeadLetter>,
-    /// Some of `rejected` are denied by an ACL, or are retained for an at-least-once policy that has ended.
+    /// Some of `rejected` are denied by an ACL, or are retained for an at-least-once policy that
+    /// has ended.
     pub has_protected: bool,
-    /// Some dead letters have an at-least-once guarantee, but are unroutable or rejected by a topic.
+    /// Some dead letters have an at-least-once guarantee, but are unroutable or rejected by a
+    /// topic.
     pub has_undeliverable: bool,
     pub has_failed: bool,
     pub is_last_attempt: bool,
 }
 
-/// Makes one attempt to publish `dead_letters` to the dead-letter exchange of `queue`, as many from the front as fit in one batch. Returns them sorted by what has to happen next.
+/// Makes one attempt to publish `dead_letters` to the dead-letter exchange of `queue`, as many from
+/// the front as fit in one batch. Returns them sorted by what has to happen next.
 ///
-/// A dead letter normally waits for a target queue that is full. In the last attempt before the source queue is deleted, it exceeds the target's limit instead.
+/// A dead letter normally waits for a target queue that is full. In the last attempt before the
+/// source queue is deleted, it exceeds the target's limit instead.
 pub(crate) async fn publish_dead_letters(
     queue_manager: Arc<QueueManager>,
     queue: Arc<Queue>,
@@ -295,7 +304,8 @@ fn missed_copies_of(missed: &[MissedCopy], record_index: i32) -> &[MissedCopy] {
     &missed[start..end]
 }
 
-/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this batch. Otherwise a denied user could read the messages there.
+/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this
+/// batch. Otherwise a denied user could read the messages there.
 async fn extend_deny_acls_to_targets(
     queue_manager: &QueueManager,
     source: &Queue,
@@ -313,7 +323,9 @@ async fn extend_deny_acls_to_targets(
     Ok(())
 }
 
-/// Dead-letters the new messages that full queues with `reject-publish-dlx` have rejected. `rejected` has each encoded record with its queue. A failure is not retried, because the publisher learns of the rejection in any case.
+/// Dead-letters the new messages that full queues with `reject-publish-dlx` have rejected.
+/// `rejected` has each encoded record with its queue. A failure is not retried, because the
+/// publisher learns of the rejection in any case.
 pub(crate) async fn dead_letter_overflow(
     queue_manager: &Arc<QueueManager>,
     rejected: Vec<(Arc<Queue>, Bytes)>,
@@ -342,7 +354,8 @@ pub(crate) async fn dead_letter_overflow(
             DropReason::record_rejected_by_full_queue(1, &queue.declaration.name);
         }
 
-        // A batch has dead letters of only one queue, because that queue's deny ACLs have to follow them.
+        // A batch has dead letters of only one queue, because that queue's deny ACLs have to follow
+        // them.
         let is_last_of_queue = rejected.peek().is_none_or(|(next, _)| next.id != queue.id);
         if is_last_of_queue || publish_batch.memory_bytes() >= PACKED_BYTES_MAX {
             let complete_batch = std::mem::take(&mut publish_batch);
@@ -361,9 +374,11 @@ pub(crate) async fn dead_letter_overflow(
     }
 }
 
-/// Builds the dead letter for a record of `queue`, routes it through the queue's dead-letter exchange, and adds it to `publish_batch`.
+/// Builds the dead letter for a record of `queue`, routes it through the queue's dead-letter
+/// exchange, and adds it to `publish_batch`.
 ///
-/// `missing_queues` has the ids of the queues that an earlier attempt has missed, and `origin_headers` has extra headers for the record.
+/// `missing_queues` has the ids of the queues that an earlier attempt has missed, and
+/// `origin_headers` has extra headers for the record.
 fn route_dead_letter(
     queue_manager: &QueueManager,
     publish_batch: &mut PublishBatch,
@@ -398,7 +413,8 @@ fn route_dead_letter(
         expiration: None,
         ..original.parsed_properties()
     };
-    // The `BCC` routing keys are stored encrypted. A dead-letter routing key of the queue replaces them too.
+    // The `BCC` routing keys are stored encrypted. A dead-letter routing key of the queue replaces
+    // them too.
     let encrypted_bcc = if queue.arguments.dead_letter_key.is_none() {
         original.encrypted_bcc
     } else {
@@ -411,7 +427,8 @@ fn route_dead_letter(
         .and_then(|encoded| Properties::parse(encoded).ok())
         .unwrap_or_default();
 
-    // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
+    // A Kafka producer can put any routing keys into a record. If they are invalid, only the main
+    // key is used.
     let keys = Some(
         [
             &routing_keys(key, &properties)[..],
@@ -450,8 +467,8 @@ fn route_dead_letter(
         added_by_broker: broker_death_count,
     };
     targets.retain(|target| !history.forms_cycle_with(&target.declaration.name.local));
-    // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
-    // duplicate.
+    // A retry goes only to the queues that were missed. If those are gone, it goes to all that are
+    // bound now, and some may get a duplicate.
     if targets
         .iter()
         .any(|target| missing_queues.contains(&target.id))
@@ -477,7 +494,8 @@ fn route_dead_letter(
     );
     let origin_headers = &[origin_headers, &[(DEAD_LETTER_SOURCES, sources)]].concat();
 
-    // A dead letter is one record of the batch. So it is delayed only if the delay applies to all its queues.
+    // A dead letter is one record of the batch. So it is delayed only if the delay applies to all
+    // its queues.
     let mut undelayed = targets.clone();
     let record_index = match Delay::split_off_delayed(
         image.topology(),
@@ -508,9 +526,11 @@ fn route_dead_letter(
     DeadLetterOutcome::Added(record_index)
 }
 
-/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's consumers. `deaths` are the entries of its `x-death` header, the newest first.
+/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new
+/// to that queue's consumers. `deaths` are the entries of its `x-death` header, the newest first.
 ///
-/// The result is false if `target` was declared anew, and has lost the deny ACLs that it had inherited from the message's earlier queues.
+/// The result is false if `target` was declared anew, and has lost the deny ACLs that it had
+/// inherited from the message's earlier queues.
 fn returns_to_earlier_queue<'a>(
     image: &broker::Image,
     deaths: impl Iterator<Item = Table<'a>>,
@@ -554,7 +574,8 @@ fn matches_death(death: &Table<'_>, queue: &Queue, cause: DeadLetterCause) -> bo
         && death.get("reason") == Some(Value::text(cause.name()))
 }
 
-/// Returns how many entries of `x-death` the broker has added, once `queue` has dead-lettered the message. A repeated death adds no entry.
+/// Returns how many entries of `x-death` the broker has added, once `queue` has dead-lettered the
+/// message. A repeated death adds no entry.
 fn next_broker_death_count(message: &Message<'_>, queue: &Queue, cause: DeadLetterCause) -> usize {
     let headers = message.parsed_properties().headers.unwrap_or_default();
     let history = DeathHistory {
@@ -575,7 +596,8 @@ fn next_broker_death_count(message: &Message<'_>, queue: &Queue, cause: DeadLett
 #[derive(Clone, Copy)]
 struct DeathHistory<'a> {
     headers: Table<'a>,
-    /// How many of the newest entries the broker has added since a client last published the message.
+    /// How many of the newest entries the broker has added since a client last published the
+    /// message.
     added_by_broker: usize,
 }
 
@@ -593,7 +615,9 @@ impl<'a> DeathHistory<'a> {
     }
 }
 
-/// Builds the headers of a message's dead letter, with RabbitMQ's `x-death`, `x-first-death-*` and `x-last-death-*`. A repeated death in the same queue for the same cause raises the count of its `x-death` entry, and moves that entry to the front.
+/// Builds the headers of a message's dead letter, with RabbitMQ's `x-death`, `x-first-death-*` and
+/// `x-last-death-*`. A repeated death in the same queue for the same cause raises the count of its
+/// `x-death` entry, and moves that entry to the front.
 fn dead_letter_headers(
     message: &Message<'_>,
     queue: &Queue,

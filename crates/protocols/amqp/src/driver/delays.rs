@@ -1,6 +1,7 @@
 //! The header `x-delay`, which an exchange of the type `x-delayed-message` obeys.
 //!
-//! RabbitMQ's plugin keeps such a message in the exchange, on one node. Here it is routed at once, and waits in each of its queues.
+//! RabbitMQ's plugin keeps such a message in the exchange, on one node. Here it is routed at once,
+//! and waits in each of its queues.
 
 use std::sync::Arc;
 
@@ -20,7 +21,9 @@ pub(crate) struct Delay<'a> {
 }
 
 impl<'a> Delay<'a> {
-    /// Reads the `x-delay` header of a message. Moves the queues that the message reaches only through an `x-delayed-message` exchange out of `queues`, and returns them with the delay. Returns `None` if there are none.
+    /// Reads the `x-delay` header of a message. Moves the queues that the message reaches only
+    /// through an `x-delayed-message` exchange out of `queues`, and returns them with the delay.
+    /// Returns `None` if there are none.
     ///
     /// As in RabbitMQ's plugin, a delay that does not fit in 32 bits is ignored.
     pub(crate) fn split_off_delayed(
@@ -61,7 +64,8 @@ impl<'a> Delay<'a> {
         .filter(|delay| !delay.queues.is_empty())
     }
 
-    /// Adds the delayed form of a message to a publish batch, and returns its record index there. Its `x-delay` header is negated, so that nothing delays it again.
+    /// Adds the delayed form of a message to a publish batch, and returns its record index there.
+    /// Its `x-delay` header is negated, so that nothing delays it again.
     pub(crate) fn add_to_batch(
         &self,
         publish_batch: &mut PublishBatch,

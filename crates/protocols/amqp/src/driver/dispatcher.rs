@@ -1,8 +1,13 @@
-//! Dispatches the records of one partition of a queue, at the partition's leader. One task owns all of that state.
+//! Dispatches the records of one partition of a queue, at the partition's leader. One task owns all
+//! of that state.
 //!
-//! Each consumer of the queue is attached to the dispatcher of every partition. A *priority level* is one message priority, and its *progress* is the stored state of its records: which are done, held by a consumer, or ready. Consumers and the records that they hold are not stored: after a failover they attach again, and claim those records.
+//! Each consumer of the queue is attached to the dispatcher of every partition. A *priority level*
+//! is one message priority, and its *progress* is the stored state of its records: which are done,
+//! held by a consumer, or ready. Consumers and the records that they hold are not stored: after a
+//! failover they attach again, and claim those records.
 //!
-//! A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes. A stream queue has no progress: each consumer has its own position (`streaming`).
+//! A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes. A stream queue has
+//! no progress: each consumer has its own position (`streaming`).
 
 mod auto_deletion;
 mod backlog;
@@ -41,7 +46,8 @@ use super::slots::{
 };
 use crate::limits::CLAIM_WAIT;
 
-/// How often a dispatcher looks for silent consumers and trims its log. A dispatcher without consumers ends after two such periods.
+/// How often a dispatcher looks for silent consumers and trims its log. A dispatcher without
+/// consumers ends after two such periods.
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request for a count waits while records have to be fetched from tiered storage.
 const READ_STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,10 +66,11 @@ struct Dispatcher {
     leader_epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     epoch_start_offset: Offset,
-    /// Earlier dispatchers may have had pending dead letters below this offset. It is the first high watermark that this one knows, and
-    /// `Offset::MAX` until then.
+    /// Earlier dispatchers may have had pending dead letters below this offset. It is the first
+    /// high watermark that this one knows, and `Offset::MAX` until then.
     earlier_dead_letters_end: Offset,
-    /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
+    /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log
+    /// is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
     /// The state of each priority, the lowest first. A stream queue has none.
     priority_levels: Vec<PriorityLevel>,
@@ -72,9 +79,11 @@ struct Dispatcher {
     /// The end of the log when it was last checked for delayed messages and transactions.
     gap_check_end: Offset,
     consumers: ConsumerSet,
-    /// The end of the log at the last complete dispatch pass. It stays at a record with a TTL of zero while that waits for a consumer.
+    /// The end of the log at the last complete dispatch pass. It stays at a record with a TTL of
+    /// zero while that waits for a consumer.
     dispatched_end: Offset,
-    /// Nothing is dispatched before this time, so that consumers of the last leader can claim their records.
+    /// Nothing is dispatched before this time, so that consumers of the last leader can claim their
+    /// records.
     dispatch_starts_at: Duration,
     /// Requests that are handled after the next complete dispatch pass.
     postponed_requests: Vec<(QueueRequest, Responder)>,
@@ -83,13 +92,16 @@ struct Dispatcher {
     dead_letters: PendingDeadLetters,
     /// The queue will be deleted once all its partitions have stored their dead letters.
     is_deleting: bool,
-    /// The ticks since `is_deleting` was set. A second tick shows that a target queue of the dead letters is unavailable.
+    /// The ticks since `is_deleting` was set. A second tick shows that a target queue of the dead
+    /// letters is unavailable.
     deleting_ticks: u8,
-    /// A client has declared the queue while it was being deleted. So it is treated as new, and stays until its next last consumer leaves.
+    /// A client has declared the queue while it was being deleted. So it is treated as new, and
+    /// stays until its next last consumer leaves.
     is_redeclared: bool,
     /// The responses to the last consumers of an auto-delete queue. They wait for its deletion.
     responses_after_deletion: Vec<(Responder, QueueResponse)>,
-    /// When the dispatcher began. The next two fields say when the queue was last used for `x-expires`, and when it last had any request.
+    /// When the dispatcher began. The next two fields say when the queue was last used for
+    /// `x-expires`, and when it last had any request.
     started_at: Duration,
     last_used_at: Duration,
     last_request_at: Duration,
@@ -98,11 +110,15 @@ struct Dispatcher {
     next_retained_end_check_at: Duration,
     /// The log start that the last dispatch pass has seen.
     last_log_start: Offset,
-    /// The sum of the versions of the progress when the dispatcher last asked for the log to be trimmed.
+    /// The sum of the versions of the progress when the dispatcher last asked for the log to be
+    /// trimmed.
     trimmed_version: u64,
-    /// The TTLs that policies have replaced, each with the time at which that happened. A message keeps the TTL that it has arrived with.
+    /// The TTLs that policies have replaced, each with the time at which that happened. A message
+    /// keeps the TTL that it has arrived with.
     earlier_ttls: Vec<EarlierTtl>,
-    /// Set if the last dispatch pass has stopped at records that cannot be read yet, as in tiered storage. The dispatcher must not end because of that: its end would count as a failed delivery of every record that its consumers hold.
+    /// Set if the last dispatch pass has stopped at records that cannot be read yet, as in tiered
+    /// storage. The dispatcher must not end because of that: its end would count as a failed
+    /// delivery of every record that its consumers hold.
     read_stall: Option<PartitionReadError>,
     /// A consumer of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
@@ -151,9 +167,11 @@ enum ReleaseKind {
     NotDelivered,
 }
 
-/// Reads committed records from the offset `from` on, which the caller has seen below the last stable offset.
+/// Reads committed records from the offset `from` on, which the caller has seen below the last
+/// stable offset.
 ///
-/// If the records are not available yet, as in tiered storage, this fails and puts the cause into `stall`. The dispatcher then retries later instead of ending.
+/// If the records are not available yet, as in tiered storage, this fails and puts the cause into
+/// `stall`. The dispatcher then retries later instead of ending.
 async fn read_committed(
     queue_manager: &QueueManager,
     partition: &Arc<Partition>,
@@ -185,7 +203,9 @@ async fn read_committed(
     }
 }
 
-/// Runs the dispatcher of a queue's partition until it is idle or fails. `summary` is what the previous dispatcher in this leader epoch has left. After a failure the dispatcher is unregistered, so that the next request starts a new one.
+/// Runs the dispatcher of a queue's partition until it is idle or fails. `summary` is what the
+/// previous dispatcher in this leader epoch has left. After a failure the dispatcher is
+/// unregistered, so that the next request starts a new one.
 pub(crate) async fn run_dispatcher(
     queue_manager: Arc<QueueManager>,
     key: DispatcherKey,
@@ -220,9 +240,11 @@ pub(crate) async fn run_dispatcher(
 }
 
 impl Dispatcher {
-    /// Creates the dispatcher of a partition, and loads the stored progress of each priority level. `summary` is what the previous dispatcher in this leader epoch has left.
+    /// Creates the dispatcher of a partition, and loads the stored progress of each priority level.
+    /// `summary` is what the previous dispatcher in this leader epoch has left.
     ///
-    /// After a failover, dispatching starts only after a short wait, so that the old leader's consumers can claim their unacknowledged records.
+    /// After a failover, dispatching starts only after a short wait, so that the old leader's
+    /// consumers can claim their unacknowledged records.
     async fn open(
         queue_manager: Arc<QueueManager>,
         queue: Arc<Queue>,
@@ -307,7 +329,9 @@ impl Dispatcher {
         Ok(dispatcher)
     }
 
-    /// The dispatcher's main loop: handles requests, dispatches records, publishes dead letters, and deletes the queue when it expires. Returns `Ok` once the dispatcher is idle, and an error if the queue is gone or has a new leader.
+    /// The dispatcher's main loop: handles requests, dispatches records, publishes dead letters,
+    /// and deletes the queue when it expires. Returns `Ok` once the dispatcher is idle, and an
+    /// error if the queue is gone or has a new leader.
     async fn serve(
         &mut self,
         key: DispatcherKey,
@@ -360,7 +384,8 @@ impl Dispatcher {
                 self.send_deferred_responses();
             }
 
-            // Publishers wait for some of these responses, and must not wait for tiered storage that fails or hangs.
+            // Publishers wait for some of these responses, and must not wait for tiered storage
+            // that fails or hangs.
             stalled_at = if self.read_stall.is_some() {
                 stalled_at.or(Some(now))
             } else {
@@ -404,7 +429,8 @@ impl Dispatcher {
             } else if is_pass_complete && !self.has_more_to_stream {
                 self.max_sleep_time(now)
             } else {
-                // More records can be dispatched at once, so this yields only to other tasks and to new requests.
+                // More records can be dispatched at once, so this yields only to other tasks and to
+                // new requests.
                 tokio::task::yield_now().await;
                 new_requests.extend(
                     std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_PER_PASS_MAX),
@@ -433,20 +459,23 @@ impl Dispatcher {
         }
     }
 
-    /// Whether records may be dispatched: the time in which consumers of the previous leader claim their records is over, and the high watermark is known.
+    /// Whether records may be dispatched: the time in which consumers of the previous leader claim
+    /// their records is over, and the high watermark is known.
     fn can_dispatch(&self, now: Duration) -> bool {
         now >= self.dispatch_starts_at
             && (self.partition.closed_log_offsets().is_some()
                 || self.partition.is_high_watermark_current())
     }
 
-    /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
+    /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else
+    /// has them.
     fn requeue_dead_letters(&mut self) {
         self.dead_letters.clear();
         self.release_records(&self.dead_letter_holder.clone(), ReleaseKind::NotDelivered);
     }
 
-    /// Builds the few values that the node keeps while this dispatcher is stopped, so that it can report the queue's length and restart the dispatcher in time.
+    /// Builds the few values that the node keeps while this dispatcher is stopped, so that it can
+    /// report the queue's length and restart the dispatcher in time.
     fn idle_summary(&self, high_watermark: Offset) -> IdleSummary {
         IdleSummary {
             leader_epoch: self.leader_epoch,
@@ -458,7 +487,8 @@ impl Dispatcher {
         }
     }
 
-    /// Reloads the queue's definition from the metadata, and reacts to changes of its arguments. Fails if the queue is deleted, or if its partition has a new leader.
+    /// Reloads the queue's definition from the metadata, and reacts to changes of its arguments.
+    /// Fails if the queue is deleted, or if its partition has a new leader.
     fn refresh_metadata(&mut self) -> Result<()> {
         let image = self.queue_manager.node().image();
         let queue = image
@@ -491,9 +521,12 @@ impl Dispatcher {
         Kind::Unavailable.ensure(is_leader, "the queue has a new leader")
     }
 
-    /// Limits the guarantee of an at-least-once dead-letter policy that has been removed to the messages that exist now.
+    /// Limits the guarantee of an at-least-once dead-letter policy that has been removed to the
+    /// messages that exist now.
     ///
-    /// The removal has set a provisional end offset above all messages in the metadata. This replaces it with the high watermark, so that only the messages below it are retained until their dead letters are stored. A failed request is repeated at a later check.
+    /// The removal has set a provisional end offset above all messages in the metadata. This
+    /// replaces it with the high watermark, so that only the messages below it are retained until
+    /// their dead letters are stored. A failed request is repeated at a later check.
     fn store_retained_dead_letters_end(&mut self, now: Duration) {
         let topic = self.queue.topic;
         let partition = self.partition.id().index;
@@ -510,7 +543,8 @@ impl Dispatcher {
             return;
         };
 
-        // The metadata names a new leader before the partition does, and that leader may have confirmed further messages.
+        // The metadata names a new leader before the partition does, and that leader may have
+        // confirmed further messages.
         let partition_state = image
             .topic_by_id(topic)
             .and_then(|topic_image| topic_image.partition(partition));
@@ -529,7 +563,9 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the offset below which messages keep the guarantee of an at-least-once dead-letter policy that has been removed. It is above all offsets from that change until [`Dispatcher::store_retained_dead_letters_end`] has lowered it.
+    /// Returns the offset below which messages keep the guarantee of an at-least-once dead-letter
+    /// policy that has been removed. It is above all offsets from that change until
+    /// [`Dispatcher::store_retained_dead_letters_end`] has lowered it.
     fn retained_dead_letters_end(&self) -> Offset {
         let index = self.partition.id().index;
         Offset(
@@ -541,10 +577,12 @@ impl Dispatcher {
         )
     }
 
-    /// Whether pending dead letters have to return to the queue, because a policy has just removed the dead-letter exchange. `old_arguments` are the queue's earlier settings.
+    /// Whether pending dead letters have to return to the queue, because a policy has just removed
+    /// the dead-letter exchange. `old_arguments` are the queue's earlier settings.
     ///
-    /// At-least-once dead letters stay pending in a queue that deletes itself, so that a new policy stores them and lets the queue go.
-    /// The other dead letters of such a queue return after their next attempt.
+    /// At-least-once dead letters stay pending in a queue that deletes itself, so that a new policy
+    /// stores them and lets the queue go. The other dead letters of such a queue return after their
+    /// next attempt.
     fn should_requeue_dead_letters(&self, old_arguments: &QueueArguments) -> bool {
         let deletes_itself =
             self.queue.arguments.expires_ms.is_some() || self.queue.declaration.is_auto_delete;
@@ -555,7 +593,8 @@ impl Dispatcher {
                 && self.retained_dead_letters_end() > self.first_unfinished_offset())
     }
 
-    /// Resets the cached counts and expiry times, which may be wrong after a policy has changed the queue's settings from `old_arguments`.
+    /// Resets the cached counts and expiry times, which may be wrong after a policy has changed the
+    /// queue's settings from `old_arguments`.
     fn apply_changed_arguments(&mut self, old_arguments: &QueueArguments) {
         let queue_arguments = &self.queue.arguments;
         self.backlog =
@@ -576,8 +615,8 @@ impl Dispatcher {
             .min()
     }
 
-    /// How long the dispatcher may sleep: until the next tick, the next expiry of a message, or the deletion of the queue. An idle queue
-    /// that has timers of its own needs no ticks.
+    /// How long the dispatcher may sleep: until the next tick, the next expiry of a message, or the
+    /// deletion of the queue. An idle queue that has timers of its own needs no ticks.
     fn max_sleep_time(&self, now: Duration) -> Duration {
         let until_expiry = match self.next_expiry_ms() {
             Some(expires_ms) => {
@@ -609,8 +648,8 @@ impl Dispatcher {
             .min(Duration::from_secs(3_600))
     }
 
-    /// Does the periodic work: updates the rates, drops lost consumers and cached reads, retries dead letters, and trims the log.
-    /// Returns whether the dispatcher is idle and may end.
+    /// Does the periodic work: updates the rates, drops lost consumers and cached reads, retries
+    /// dead letters, and trims the log. Returns whether the dispatcher is idle and may end.
     fn tick(&mut self, now: Duration) -> bool {
         self.consumers.update_rates(self.started_at, now);
         self.next_tick_at = now + TICK_INTERVAL;
@@ -674,7 +713,9 @@ impl Dispatcher {
         self.queue.owns_topic && self.progress_version() > self.trimmed_version
     }
 
-    /// Returns a future that tries once to publish these dead letters, and backs off after a failure. The last attempt before the queue's deletion may exceed the limits of the target queues.
+    /// Returns a future that tries once to publish these dead letters, and backs off after a
+    /// failure. The last attempt before the queue's deletion may exceed the limits of the target
+    /// queues.
     fn start_dead_letter_attempt(
         &self,
         pending: Vec<DeadLetter>,
@@ -700,7 +741,9 @@ impl Dispatcher {
         .boxed()
     }
 
-    /// Applies the result of an attempt to publish dead letters. Marks the records as done whose dead letters are stored or dropped, and makes those ready again whose dead-letter exchange was removed (`orphaned`).
+    /// Applies the result of an attempt to publish dead letters. Marks the records as done whose
+    /// dead letters are stored or dropped, and makes those ready again whose dead-letter exchange
+    /// was removed (`orphaned`).
     fn apply_dead_letter_attempt(&mut self, mut attempt: DeadLetterAttempt) {
         self.dead_letters.apply_purge(&mut attempt);
         for DeadLetter {
@@ -749,7 +792,8 @@ impl Dispatcher {
         self.on_records_requeued(Offset::ZERO..Offset::MAX);
     }
 
-    /// Reacts to records that are ready again: rewinds the consumers with selectors to them, and has the backlog count their bytes again.
+    /// Reacts to records that are ready again: rewinds the consumers with selectors to them, and
+    /// has the backlog count their bytes again.
     fn on_records_requeued(&mut self, offsets: Range<Offset>) {
         self.consumers.rewind_cursors(offsets.start);
         if let Some(backlog) = &mut self.backlog {
@@ -760,7 +804,8 @@ impl Dispatcher {
 
 /// Frees all held records, because the queue engine outlives the dispatcher.
 impl Drop for Dispatcher {
-    /// Makes the records that consumers hold, and those that wait to become dead letters, ready again.
+    /// Makes the records that consumers hold, and those that wait to become dead letters, ready
+    /// again.
     fn drop(&mut self) {
         for holder in self.consumers.remove_where(|_| true) {
             self.release_records(&holder, ReleaseKind::FailedDelivery);

@@ -1,4 +1,5 @@
-//! Queues and exchanges in the views of `insight`. A node reports the partitions of queues that it leads.
+//! Queues and exchanges in the views of `insight`. A node reports the partitions of queues that it
+//! leads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ use crate::naming::{exchange_resource, queue_topic_name};
 /// How long a view waits for the dispatchers.
 const QUEUE_STATS_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_COUNTS_MAX: usize = 256;
-/// The most dead-letter target queues that are reported for a queue, and the most bindings that the explanation of a route lists.
+/// The most dead-letter target queues that are reported for a queue, and the most bindings that the
+/// explanation of a route lists.
 const DEAD_LETTER_QUEUES_MAX: usize = 8;
 const EXPLAINED_BINDINGS_MAX: usize = 200;
 
@@ -101,7 +103,8 @@ impl Inspect for QueueInspector {
         Box::pin(async move { Vec::from_iter(self.delivery_status(inspector, location).await) })
     }
 
-    /// Lists where the undelivered messages of the queue `name` are: one entry for each priority level of each partition that this node leads.
+    /// Lists where the undelivered messages of the queue `name` are: one entry for each priority
+    /// level of each partition that this node leads.
     fn reader_progress<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -142,7 +145,8 @@ impl Inspect for QueueInspector {
         Box::pin(async { entries })
     }
 
-    /// Returns a filter for the records of the priority level that `pending` names. `None` if `pending` is not about a known queue, or names no level.
+    /// Returns a filter for the records of the priority level that `pending` names. `None` if
+    /// `pending` is not about a known queue, or names no level.
     fn record_filter<'a>(&self, pending: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         if pending.reader.backlog.kind != "queue" {
             return None;
@@ -174,7 +178,8 @@ impl Inspect for QueueInspector {
 }
 
 impl QueueInspector {
-    /// Sends a counting request to the dispatcher of a queue's partition. `None` if that fails, or there is no response by `deadline`.
+    /// Sends a counting request to the dispatcher of a queue's partition. `None` if that fails, or
+    /// there is no response by `deadline`.
     async fn request_depth(
         &self,
         queue: &Queue,
@@ -197,7 +202,8 @@ impl QueueInspector {
         }
     }
 
-    /// Reports the backlog of one partition of a queue. The counts are missing if its dispatcher does not respond by `deadline`, or if that is `None` because the partition has no leader.
+    /// Reports the backlog of one partition of a queue. The counts are missing if its dispatcher
+    /// does not respond by `deadline`, or if that is `None` because the partition has no leader.
     async fn partition_backlog(
         &self,
         image: &Image,
@@ -226,7 +232,8 @@ impl QueueInspector {
         report.backlog.waiting = depth.as_ref().map(|depth| depth.ready);
         report.backlog.in_flight = depth.as_ref().map(|depth| depth.unacknowledged);
 
-        // Each consumer is attached to every partition, so only the first partition counts the consumers.
+        // Each consumer is attached to every partition, so only the first partition counts the
+        // consumers.
         report.backlog.consumers = if partition_index == 0 {
             depth.as_ref().map(|depth| depth.consumers.len())
         } else {
@@ -241,7 +248,8 @@ impl QueueInspector {
         report
     }
 
-    /// Returns the first offset of a partition that the queue has not finished with. It comes from the summary of an idle dispatcher, or else from the progress of each priority level.
+    /// Returns the first offset of a partition that the queue has not finished with. It comes from
+    /// the summary of an idle dispatcher, or else from the progress of each priority level.
     fn first_unfinished_offset(&self, queue: &Queue, partition: i32) -> Offset {
         if let Some(DispatcherSlot::Idle(summary)) =
             self.queue_manager
@@ -264,7 +272,9 @@ impl QueueInspector {
             .unwrap_or_default()
     }
 
-    /// Finds the delivery status of one message in the queue of its topic, and the consumer that holds it. A `location` without an offset stands for a message that would be published now. `None` if the topic has no queue, or this node does not lead the partition.
+    /// Finds the delivery status of one message in the queue of its topic, and the consumer that
+    /// holds it. A `location` without an offset stands for a message that would be published now.
+    /// `None` if the topic has no queue, or this node does not lead the partition.
     async fn delivery_status(
         &self,
         inspector: &Inspector,
@@ -325,7 +335,8 @@ impl QueueInspector {
             )
             .await;
         if let Some(holder) = status.holder.take() {
-            // A consumer holds records under its numeric id. Any other holder is the dispatcher's own, for dead letters.
+            // A consumer holds records under its numeric id. Any other holder is the dispatcher's
+            // own, for dead letters.
             let Ok(consumer_id) = holder.parse() else {
                 return Some(DeliveryStatus::new(
                     status.reader,
@@ -361,7 +372,8 @@ fn display_name(Name { host: vhost, local }: &Name) -> String {
     }
 }
 
-/// Returns the topics of some queues that a queue's dead-letter exchange routes to. Without a fixed dead-letter routing key, any queue that is bound to that exchange counts.
+/// Returns the topics of some queues that a queue's dead-letter exchange routes to. Without a fixed
+/// dead-letter routing key, any queue that is bound to that exchange counts.
 fn dead_letter_topics(
     topology: &Topology,
     Queue {
@@ -415,7 +427,9 @@ fn dead_letter_topics(
         .collect()
 }
 
-/// Explains for `walser route` how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the caller may not describe their exchange or queue.
+/// Explains for `walser route` how a message would be routed: one step for each binding on its way,
+/// and the topics that it reaches. Steps are left out if the caller may not describe their exchange
+/// or queue.
 fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
     let vhost = query.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
@@ -439,7 +453,8 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
 
     let connection = AmqpAgent::new(agent.clone()).connect_as_operator(vhost)?;
     let first_exchange = match image.topology().exchange(vhost, name) {
-        // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
+        // The default exchange needs the permission on the queue that the key names, as it does for
+        // a publisher.
         Some(default_exchange) if name.is_empty() => connection
             .require_on_queue(Action::Describe, key)
             .map(|()| default_exchange.clone())?,

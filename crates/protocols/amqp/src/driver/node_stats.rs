@@ -1,5 +1,5 @@
-//! Asks all nodes about their clients, their message counts and their process. The encoding identifies variants by position, so new
-//! variants go to the end.
+//! Asks all nodes about their clients, their message counts and their process. The encoding
+//! identifies variants by position, so new variants go to the end.
 //!
 //! All of it acts with the node's permissions, not a client's.
 
@@ -18,7 +18,8 @@ use super::clients::{Client, ClientView};
 use super::queue_manager::{ListenerInfo, QueueManager};
 use super::traffic::{MessageStats, StatsSubject};
 
-/// How long a node may take to respond. A new connection waits for the responses if a connection limit applies to it.
+/// How long a node may take to respond. A new connection waits for the responses if a connection
+/// limit applies to it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SUBJECTS_PER_REQUEST: usize = 4_096;
 
@@ -57,7 +58,8 @@ pub(crate) struct ProcessStats {
 
 link::request!(NodeStatsRequest, "amqp.census", Read, Background => Result<NodeStatsResponse>);
 
-/// Handles another node's request for this node's AMQP connections, message counters or process statistics.
+/// Handles another node's request for this node's AMQP connections, message counters or process
+/// statistics.
 pub(super) async fn handle_node_stats_request(
     queue_manager: Arc<QueueManager>,
     request: NodeStatsRequest,
@@ -106,7 +108,8 @@ pub(crate) fn local_clients(queue_manager: &QueueManager) -> Vec<ClientView> {
         .collect()
 }
 
-/// Describes a connection. `None` if it has not finished its handshake, or its id is not among `ids`.
+/// Describes a connection. `None` if it has not finished its handshake, or its id is not among
+/// `ids`.
 fn client_view(
     queue_manager: &QueueManager,
     client: &Client,
@@ -127,7 +130,8 @@ fn client_view(
     })
 }
 
-/// Reads the uptime, memory, file and disk statistics of this process. It blocks, so it must not run on an async thread.
+/// Reads the uptime, memory, file and disk statistics of this process. It blocks, so it must not
+/// run on an async thread.
 pub(crate) fn read_process_stats(queue_manager: &QueueManager) -> ProcessStats {
     let env = &queue_manager.node().env;
     let replicas = &queue_manager.internal_client.replicas;
@@ -149,7 +153,8 @@ pub(crate) fn read_process_stats(queue_manager: &QueueManager) -> ProcessStats {
 }
 
 impl QueueManager {
-    /// Sends a request to every unfenced node and to this one, and returns each node's response. A response is `None` if the node fails or is late.
+    /// Sends a request to every unfenced node and to this one, and returns each node's response. A
+    /// response is `None` if the node fails or is late.
     async fn request_from_all_nodes(
         &self,
         request: &NodeStatsRequest,
@@ -171,10 +176,11 @@ impl QueueManager {
         join_all(Vec::from_iter(requests)).await
     }
 
-    /// Checks a limit on connections or channels against their number on all nodes. Returns the configured maximum if it is exceeded, and otherwise `None`.
+    /// Checks a limit on connections or channels against their number on all nodes. Returns the
+    /// configured maximum if it is exceeded, and otherwise `None`.
     ///
-    /// The caller's own connection or channel is counted already, so concurrent callers cannot all pass. `u64::MAX` stands for no limit,
-    /// and needs no count.
+    /// The caller's own connection or channel is counted already, so concurrent callers cannot all
+    /// pass. `u64::MAX` stands for no limit, and needs no count.
     pub(crate) async fn exceeded_limit(&self, limit: Limit) -> Option<u64> {
         let max = self
             .node()
@@ -209,7 +215,8 @@ impl QueueManager {
 
 #[cfg_attr(not(all(feature = "amqp", feature = "http")), expect(dead_code))]
 impl QueueManager {
-    /// Lists the connections with these ids, or all connections, over all nodes. They are sorted by id.
+    /// Lists the connections with these ids, or all connections, over all nodes. They are sorted by
+    /// id.
     pub(crate) async fn list_cluster_clients(
         &self,
         ids: Option<BTreeSet<String>>,
@@ -231,7 +238,9 @@ impl QueueManager {
         clients
     }
 
-    /// Sums the message counters of each subject (a virtual host, queue or exchange) over all nodes. Returns `None` if a live node does not respond, because monitoring would take a lower sum for a restart.
+    /// Sums the message counters of each subject (a virtual host, queue or exchange) over all
+    /// nodes. Returns `None` if a live node does not respond, because monitoring would take a lower
+    /// sum for a restart.
     pub(crate) async fn cluster_message_stats(
         &self,
         subjects: &[StatsSubject],

@@ -15,7 +15,9 @@ use super::queue_manager::QueueManager;
 const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl QueueManager {
-    /// Returns the request that deletes `queue`. That is `deletion` itself, or a form of it that keeps the queue's topic, if MQTT stores messages there or a consumer group still needs its records.
+    /// Returns the request that deletes `queue`. That is `deletion` itself, or a form of it that
+    /// keeps the queue's topic, if MQTT stores messages there or a consumer group still needs its
+    /// records.
     pub(super) async fn keep_topic_if_needed(
         &self,
         queue: &Queue,
@@ -44,7 +46,9 @@ impl QueueManager {
         })
     }
 
-    /// Whether a queue and its topic were made for one connection. Such a topic is deleted without a check for other consumers, because a group that subscribes to a pattern would otherwise leave one behind for each client.
+    /// Whether a queue and its topic were made for one connection. Such a topic is deleted without
+    /// a check for other consumers, because a group that subscribes to a pattern would otherwise
+    /// leave one behind for each client.
     pub(super) fn is_connection_private(&self, queue: &Queue) -> bool {
         queue.declaration.owner.is_some()
             && self
@@ -55,7 +59,8 @@ impl QueueManager {
                 .is_none()
     }
 
-    /// Returns the range of offsets in each partition of a topic. `None` if a partition has no leader.
+    /// Returns the range of offsets in each partition of a topic. `None` if a partition has no
+    /// leader.
     async fn partition_offset_ranges(&self, topic: &TopicImage) -> Result<Option<Vec<Range<i64>>>> {
         if topic
             .partitions
@@ -75,7 +80,9 @@ impl QueueManager {
         Ok(Some(ranges))
     }
 
-    /// Whether a consumer group or an MQTT session has yet to read some records of a queue's topic. `offset_ranges` has the offsets in each partition. If they are unknown, any such consumer counts.
+    /// Whether a consumer group or an MQTT session has yet to read some records of a queue's topic.
+    /// `offset_ranges` has the offsets in each partition. If they are unknown, any such consumer
+    /// counts.
     async fn is_needed_by_other_consumers(
         &self,
         topic: &TopicImage,

@@ -1,6 +1,8 @@
-//! A batch of published messages that are stored together, each in all the queues that it is routed to.
+//! A batch of published messages that are stored together, each in all the queues that it is routed
+//! to.
 //!
-//! The batch has each record once, and refers to it by its index. Queues that get all records share one encoded batch, so a fan-out takes little memory.
+//! The batch has each record once, and refers to it by its index. Queues that get all records share
+//! one encoded batch, so a fan-out takes little memory.
 
 use super::rpc::DirectReplies;
 use crate::message::SelectorInput;
@@ -93,7 +95,8 @@ impl MissCause {
         }
     }
 
-    /// Whether an error means that the message is certainly not stored, and that a retry would fail too.
+    /// Whether an error means that the message is certainly not stored, and that a retry would fail
+    /// too.
     pub(crate) fn is_permanent_rejection(error: &Error) -> bool {
         matches!(
             error.kind,
@@ -103,7 +106,8 @@ impl MissCause {
 }
 
 impl StoreResult {
-    /// Checks whether the partition of each append has had an unclean recovery since, which may have discarded the records. If so, they count as missed.
+    /// Checks whether the partition of each append has had an unclean recovery since, which may
+    /// have discarded the records. If so, they count as missed.
     pub(crate) fn check_for_recoveries(mut self, queue_manager: &QueueManager) -> StoreResult {
         let appends = std::mem::take(&mut self.appends);
         for PartitionAppend {
@@ -181,7 +185,9 @@ pub(crate) fn route_message<'a>(
     route_with_filter(topology, exchange, keys, properties, jms, &|_| true)
 }
 
-/// Returns the queues that a message reaches from `exchange`, using only the hops (bindings, alternate exchanges or queues named by a key) that `accepts_hop` allows. A binding with a JMS selector also has to match the message.
+/// Returns the queues that a message reaches from `exchange`, using only the hops (bindings,
+/// alternate exchanges or queues named by a key) that `accepts_hop` allows. A binding with a JMS
+/// selector also has to match the message.
 pub(crate) fn route_with_filter<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
@@ -206,7 +212,8 @@ pub(crate) fn route_with_filter<'a>(
     topology.route(exchange, Envelope { keys, properties }, &follows_hop)
 }
 
-/// Whether the target queue of a published message still exists. A queue without a name stands for the Kafka topic of an MQTT topic mapping.
+/// Whether the target queue of a published message still exists. A queue without a name stands for
+/// the Kafka topic of an MQTT topic mapping.
 pub(crate) fn target_exists(image: &Image, queue: &Queue) -> bool {
     if queue.declaration.name.local.is_empty() {
         image.topic_by_id(queue.topic).is_some()
@@ -222,7 +229,8 @@ pub(crate) struct ReplyAddress {
     pub token: u128,
 }
 
-/// Parses the routing key of RabbitMQ's direct reply-to, `amq.rabbitmq.reply-to.NODE.TOKEN`. `None` for any other key.
+/// Parses the routing key of RabbitMQ's direct reply-to, `amq.rabbitmq.reply-to.NODE.TOKEN`. `None`
+/// for any other key.
 pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
     let (node, token) = key
         .strip_prefix(DIRECT_REPLY_QUEUE)?
@@ -266,7 +274,8 @@ impl PublishBatch {
         self.builder.is_empty() || self.memory_bytes() + message.body.len() <= PACKED_BYTES_MAX
     }
 
-    /// Adds a message without addressing it to any queue yet. Returns its record index in the batch.
+    /// Adds a message without addressing it to any queue yet. Returns its record index in the
+    /// batch.
     pub(crate) fn push_message(
         &mut self,
         message: &Message<'_>,
@@ -282,7 +291,8 @@ impl PublishBatch {
         record_index
     }
 
-    /// Addresses the message with this record index to `queues`. The routing `key` picks the partition of each. A queue whose topic is gone is skipped.
+    /// Addresses the message with this record index to `queues`. The routing `key` picks the
+    /// partition of each. A queue whose topic is gone is skipped.
     pub(crate) fn add_target_queues(
         &mut self,
         record_index: i32,
@@ -313,7 +323,9 @@ impl PublishBatch {
             .push(record_index);
     }
 
-    /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the direct replies. Returns which copies are missing, because a queue was full or an append has failed.
+    /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the
+    /// direct replies. Returns which copies are missing, because a queue was full or an append has
+    /// failed.
     pub(crate) async fn store(self, queue_manager: Arc<QueueManager>) -> StoreResult {
         let PublishBatch {
             builder,
@@ -383,14 +395,15 @@ impl PublishBatch {
             },
         );
 
-        // Each concurrent append may need its own copy of the batch, so the size limits their number.
+        // Each concurrent append may need its own copy of the batch, so the size limits their
+        // number.
         let concurrency = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
         let mut outcomes = stream::iter(appends).buffer_unordered(concurrency);
         while let Some((failures, rejected, partition_append)) = outcomes.next().await {
             let queue = partition_append.queue.clone();
             result.appends.push(partition_append);
-            // A failure does not count if the queue was deleted meanwhile, because its messages are gone in any case.
-            // A topic that the queue does not own still takes them then.
+            // A failure does not count if the queue was deleted meanwhile, because its messages are
+            // gone in any case. A topic that the queue does not own still takes them then.
             let may_be_missing = !failures.is_empty() || !queue.owns_topic;
             if may_be_missing && !target_exists(&queue_manager.node().image(), &queue) {
                 result.deleted_queues.push(queue.id);
@@ -441,7 +454,9 @@ impl PublishBatch {
     }
 }
 
-/// Sends the records with these indexes as direct replies to the node of their consumer. Returns the indexes of those that did not fit in the consumer's buffer, which is empty if the consumer is gone. `None` if its node does not respond.
+/// Sends the records with these indexes as direct replies to the node of their consumer. Returns
+/// the indexes of those that did not fit in the consumer's buffer, which is empty if the consumer
+/// is gone. `None` if its node does not respond.
 pub(crate) async fn send_direct_replies(
     queue_manager: &QueueManager,
     address: ReplyAddress,
@@ -527,7 +542,9 @@ impl<'a> EncodedBatch<'a> {
         self.batch.slice_ref(self.get(record_index).bytes)
     }
 
-    /// Builds a batch of as many of these records as fit in `bytes_max`, but at least one. Returns it with the number of its records. If all records are requested and fit, the existing encoding is shared.
+    /// Builds a batch of as many of these records as fit in `bytes_max`, but at least one. Returns
+    /// it with the number of its records. If all records are requested and fit, the existing
+    /// encoding is shared.
     pub(crate) fn build_sub_batch(
         &self,
         record_indexes: &[i32],
@@ -567,7 +584,8 @@ impl<'a> EncodedBatch<'a> {
     }
 }
 
-/// Reserves capacity in a queue that rejects messages at its limit. Removes the records that do not fit from `record_indexes`. Returns their indexes, and the reservation for the others.
+/// Reserves capacity in a queue that rejects messages at its limit. Removes the records that do not
+/// fit from `record_indexes`. Returns their indexes, and the reservation for the others.
 async fn reject_overflow(
     queue_manager: &Arc<QueueManager>,
     queue: &Arc<Queue>,
@@ -586,9 +604,12 @@ async fn reject_overflow(
     Ok((rejected, Some(reservation)))
 }
 
-/// Appends the records with these indexes to one partition of a queue, in order. Returns those that are not stored, with the errors. It stops after a batch whose outcome is unknown, so that the order holds.
+/// Appends the records with these indexes to one partition of a queue, in order. Returns those that
+/// are not stored, with the errors. It stops after a batch whose outcome is unknown, so that the
+/// order holds.
 ///
-/// `write_flow` is the client's, which waits while a disk is full; the node's own messages have none. `delayed_indexes` is sorted.
+/// `write_flow` is the client's, which waits while a disk is full; the node's own messages have
+/// none. `delayed_indexes` is sorted.
 async fn append_to_partition(
     queue_manager: &QueueManager,
     write_flow: Option<&WriteFlow>,
@@ -614,7 +635,8 @@ async fn append_to_partition(
 
     let bytes_max = queue_manager.batch_bytes_max(&topic);
     let is_delayed = |index: &i32| delayed_indexes.binary_search(index).is_ok();
-    // How many records are still to be appended one by one. That follows a rejected batch, because only a few of its records may be invalid.
+    // How many records are still to be appended one by one. That follows a rejected batch, because
+    // only a few of its records may be invalid.
     let mut singles_left = 0_usize;
     while let Some(has_delay) = record_indexes.first().map(is_delayed) {
         let count_max = if singles_left > 0 {
@@ -693,8 +715,8 @@ impl QueueManager {
             })
     }
 
-    /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That cannot be undone, so it fails for a
-    /// topic that the queue does not own.
+    /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That
+    /// cannot be undone, so it fails for a topic that the queue does not own.
     pub(crate) async fn enable_delayed_delivery(
         &self,
         queue: &Queue,

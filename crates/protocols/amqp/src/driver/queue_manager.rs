@@ -1,4 +1,5 @@
-//! A node's state for AMQP and STOMP, and how the node reaches the dispatchers and the topology of its cluster.
+//! A node's state for AMQP and STOMP, and how the node reaches the dispatchers and the topology of
+//! its cluster.
 //!
 //! All of it acts with the node's permissions, not a client's.
 
@@ -39,7 +40,8 @@ const DEAD_LETTER_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Queues of lost connections that are deleted at a time.
 const CONCURRENT_DELETIONS_MAX: usize = 64;
 
-/// A node's shared state for AMQP and STOMP queues. It acts with the node's permissions, not a client's.
+/// A node's shared state for AMQP and STOMP queues. It acts with the node's permissions, not a
+/// client's.
 pub(crate) struct QueueManager {
     pub(crate) internal_client: Arc<InternalClient>,
     pub(crate) dispatchers: Dispatchers,
@@ -59,7 +61,8 @@ pub(crate) struct QueueManager {
     pub(crate) reply_consumers: Mutex<HashMap<u128, Weak<dyn ReplyConsumer>>>,
     /// Every value that is sent here closes all connections.
     pub(crate) evictions: watch::Sender<Eviction>,
-    /// Each socket that was given messages which need no acknowledgement keeps a clone. Its buffer may have their only copy.
+    /// Each socket that was given messages which need no acknowledgement keeps a clone. Its buffer
+    /// may have their only copy.
     pub(crate) no_ack_socket_token: Arc<()>,
     /// The secret for `BCC` keys that this node has made, because the cluster had none.
     pub(super) generated_bcc_secret: std::sync::OnceLock<broker::access::Secret>,
@@ -75,9 +78,11 @@ pub(crate) struct ListenerInfo {
 
 /// A consumer of direct replies.
 pub(crate) trait ReplyConsumer: Send + Sync {
-    /// Delivers a reply to the subscription with this token. Returns false if that cannot buffer it.
+    /// Delivers a reply to the subscription with this token. Returns false if that cannot buffer
+    /// it.
     fn deliver_reply(&self, token: u128, record: Bytes) -> bool;
-    /// Records that replies for the subscription with this token were dropped. Its client learns that after the replies that have arrived.
+    /// Records that replies for the subscription with this token were dropped. Its client learns
+    /// that after the replies that have arrived.
     fn mark_replies_missed(&self, token: u128);
 }
 
@@ -122,7 +127,8 @@ impl QueueManager {
         self.internal_client.router.now()
     }
 
-    /// Sends a request to the dispatcher of a queue's partition, which runs at its leader. Retries during a failover, for up to `CALL_TIME_MAX`.
+    /// Sends a request to the dispatcher of a queue's partition, which runs at its leader. Retries
+    /// during a failover, for up to `CALL_TIME_MAX`.
     pub(crate) async fn call_dispatcher(
         &self,
         queue: &Queue,
@@ -134,7 +140,9 @@ impl QueueManager {
             .await
     }
 
-    /// Sends a request to the leader of a queue's partition, and retries for up to `timeout`. It gives up at once if the queue is deleted, after a conflict, or if this node was fenced and the request needs it not to be.
+    /// Sends a request to the leader of a queue's partition, and retries for up to `timeout`. It
+    /// gives up at once if the queue is deleted, after a conflict, or if this node was fenced and
+    /// the request needs it not to be.
     pub(super) async fn call_partition_leader<R: gateway::Rpc>(
         &self,
         queue: &Queue,
@@ -185,7 +193,8 @@ impl QueueManager {
         }
     }
 
-    /// Returns the partition indexes of a queue's topic. An unknown topic counts as having one partition.
+    /// Returns the partition indexes of a queue's topic. An unknown topic counts as having one
+    /// partition.
     pub(crate) fn partition_indexes(&self, queue: &Queue) -> std::ops::Range<i32> {
         0..self
             .node()
@@ -194,7 +203,8 @@ impl QueueManager {
             .map_or(1, |topic| topic.partitions.len().try_into().unwrap_or(1))
     }
 
-    /// Makes the leaders load a queue, by asking them for a count. Each leader then fits the stored progress to its log.
+    /// Makes the leaders load a queue, by asking them for a count. Each leader then fits the stored
+    /// progress to its log.
     pub(crate) async fn open_queue(&self, queue: &Queue) -> Result<()> {
         self.sum_depth(
             queue,
@@ -206,7 +216,8 @@ impl QueueManager {
         .map(drop)
     }
 
-    /// Sends a count or a purge `request` to all partitions of a queue, and adds up the counts in their responses.
+    /// Sends a count or a purge `request` to all partitions of a queue, and adds up the counts in
+    /// their responses.
     pub(crate) async fn sum_depth(&self, queue: &Queue, request: QueueRequest) -> Result<Depth> {
         let calls: Vec<_> = self
             .partition_indexes(queue)
@@ -219,16 +230,20 @@ impl QueueManager {
         join_all(calls).await.into_iter().map(depth_of).sum()
     }
 
-    /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
-    /// Returns false if there was nothing to change.
+    /// Changes the topology. Returns once all live nodes route by it, because the next message may
+    /// come through any. Returns false if there was nothing to change.
     pub(crate) async fn change_topology(&self, request: TopologyRequest) -> Result<bool> {
         self.change_topology_for(None, &self.node().image(), request)
             .await
     }
 
-    /// Applies a change of exchanges, queues, bindings or policies for a client, or for the node if `client` is `None`. Waits until all live nodes have it, and returns whether the request is a change to `image`.
+    /// Applies a change of exchanges, queues, bindings or policies for a client, or for the node if
+    /// `client` is `None`. Waits until all live nodes have it, and returns whether the request is a
+    /// change to `image`.
     ///
-    /// On a broker with authentication, the client is recorded as the author of a new route (a way on which the broker forwards messages), so that its ACLs apply to the messages on that route. A super user takes an existing route over, which removes its author.
+    /// On a broker with authentication, the client is recorded as the author of a new route (a way
+    /// on which the broker forwards messages), so that its ACLs apply to the messages on that
+    /// route. A super user takes an existing route over, which removes its author.
     pub(crate) async fn change_topology_for(
         &self,
         client: Option<&gateway::Agent>,
@@ -287,7 +302,8 @@ impl QueueManager {
         Ok(is_changed)
     }
 
-    /// Builds the metadata request that declares a queue with this `id`, including the topic that it would get.
+    /// Builds the metadata request that declares a queue with this `id`, including the topic that
+    /// it would get.
     pub(crate) fn declare_queue_request(
         &self,
         declaration: QueueDeclaration,
@@ -309,7 +325,8 @@ impl QueueManager {
         })
     }
 
-    /// Creates the topic `name` if MQTT stores messages there and it is missing. A queue then only reads that topic, whether it is declared before the first MQTT client connects or not.
+    /// Creates the topic `name` if MQTT stores messages there and it is missing. A queue then only
+    /// reads that topic, whether it is declared before the first MQTT client connects or not.
     async fn create_mqtt_topic_if_missing(&self, name: &str) -> Result<()> {
         if self.is_mqtt_topic(name) {
             self.internal_client
@@ -328,7 +345,8 @@ impl QueueManager {
             .any(|mapping| *mapping.topic == *topic)
     }
 
-    /// Deletes the stored consumption progress of a deleted queue whose topic stays, for each partition and priority level.
+    /// Deletes the stored consumption progress of a deleted queue whose topic stays, for each
+    /// partition and priority level.
     async fn delete_progress(&self, queue: &Queue) {
         let progress_of_partition =
             |partition| progress_names(queue).map(move |name| (partition, name));
@@ -368,14 +386,17 @@ impl QueueManager {
         }
     }
 
-    /// Waits until no socket is left whose buffer may hold messages that their queues have already finished with.
+    /// Waits until no socket is left whose buffer may hold messages that their queues have already
+    /// finished with.
     pub(crate) async fn wait_for_no_ack_sockets(&self) {
         while Arc::strong_count(&self.no_ack_socket_token) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Deletes exclusive queues whose connection has ended, each after its pending dead letters are stored. If that or the deletion fails, the queue is left to a later run of [`QueueManager::run_maintenance`].
+    /// Deletes exclusive queues whose connection has ended, each after its pending dead letters are
+    /// stored. If that or the deletion fails, the queue is left to a later run of
+    /// [`QueueManager::run_maintenance`].
     pub(crate) async fn delete_exclusive_queues(&self, queues: Vec<Arc<Queue>>) {
         let delete = |queue: Arc<Queue>| async move {
             if timeout(DEAD_LETTER_FLUSH_TIMEOUT, self.flush_dead_letters(&queue))
@@ -390,14 +411,15 @@ impl QueueManager {
             .await;
     }
 
-    /// Stores the pending dead letters of a queue that is about to be deleted. Returns the partitions where some remain that must not be lost.
+    /// Stores the pending dead letters of a queue that is about to be deleted. Returns the
+    /// partitions where some remain that must not be lost.
     pub(crate) async fn flush_dead_letters(&self, queue: &Queue) -> Result<Vec<i32>> {
         self.flush_partition_dead_letters(queue, self.partition_indexes(queue).collect())
             .await
     }
 
-    /// Asks these partitions of a queue to store their pending dead letters. Returns those where some remain that must not be lost. A
-    /// queue that is already deleted is no error.
+    /// Asks these partitions of a queue to store their pending dead letters. Returns those where
+    /// some remain that must not be lost. A queue that is already deleted is no error.
     pub(crate) async fn flush_partition_dead_letters(
         &self,
         queue: &Queue,
@@ -433,7 +455,8 @@ impl QueueManager {
         queue.arguments.dead_letter_exchange.is_some() || has_retained_dead_letters
     }
 
-    /// Whether a partition reports no unacknowledged message, and so no pending dead letter. The request does not reset the queue's `x-expires` timer.
+    /// Whether a partition reports no unacknowledged message, and so no pending dead letter. The
+    /// request does not reset the queue's `x-expires` timer.
     pub(crate) async fn has_no_unacknowledged(&self, queue: &Queue, partition: i32) -> bool {
         let counting = Box::pin(self.call_dispatcher(
             queue,
@@ -451,7 +474,8 @@ impl QueueManager {
         )
     }
 
-    /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
+    /// Returns the local replica of a partition that this node is expected to lead. Fails while the
+    /// node is cut off from its cluster.
     pub(crate) fn leader_partition(
         &self,
         topic: TopicId,

@@ -1,4 +1,5 @@
-//! The capacity that publishers have reserved in queues with a limit, and the seals of queues that are being deleted.
+//! The capacity that publishers have reserved in queues with a limit, and the seals of queues that
+//! are being deleted.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ impl QueueSize {
                 .is_none_or(|max| self.bytes <= max)
     }
 
-    /// Adds messages with these body sizes to a queue of this size, in order, as far as its limits allow. Returns for each message whether it fits, and the total size of those that do.
+    /// Adds messages with these body sizes to a queue of this size, in order, as far as its limits
+    /// allow. Returns for each message whether it fits, and the total size of those that do.
     pub(super) fn fit_messages(
         self,
         queue_arguments: &QueueArguments,

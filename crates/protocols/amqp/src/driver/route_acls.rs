@@ -28,9 +28,12 @@ pub(crate) struct RouteAclCheck<'a> {
 }
 
 impl<'a> RouteAclCheck<'a> {
-    /// Checks each hop of a new message's route (bindings, alternate exchanges and queues) against the deny ACLs of a publisher's principal and address. Returns the first ACL that denies a hop.
+    /// Checks each hop of a new message's route (bindings, alternate exchanges and queues) against
+    /// the deny ACLs of a publisher's principal and address. Returns the first ACL that denies a
+    /// hop.
     ///
-    /// The check continues through the dead-letter exchanges of queues whose dead letters keep the publisher's routing keys.
+    /// The check continues through the dead-letter exchanges of queues whose dead letters keep the
+    /// publisher's routing keys.
     pub(crate) fn check_publisher(&self, publisher: (&str, IpAddr)) -> Result<(), Acl> {
         let security = &self.queue_manager.internal_client.guard;
         let (principal, _) = publisher;
@@ -60,7 +63,10 @@ impl<'a> RouteAclCheck<'a> {
         Ok(())
     }
 
-    /// Checks the route of a dead letter of `queue`, and returns the first ACL that denies it. A dead letter has no publisher. So the ACLs that count are those of the users who have declared the queue or set its policy (the route's authors), or who may have chosen the routing keys.
+    /// Checks the route of a dead letter of `queue`, and returns the first ACL that denies it. A
+    /// dead letter has no publisher. So the ACLs that count are those of the users who have
+    /// declared the queue or set its policy (the route's authors), or who may have chosen the
+    /// routing keys.
     pub(crate) fn check_dead_letter(&self, queue: &Queue) -> Result<(), Acl> {
         let security = &self.queue_manager.internal_client.guard;
         // A broker without authentication has no ACLs to enforce.
@@ -77,7 +83,8 @@ impl<'a> RouteAclCheck<'a> {
         let routes = dead_letter_policies
             .map(|policy| Route::Policy(policy.name.clone()))
             .chain([Route::Queue(queue_name.clone())]);
-        // With the default exchange and a fixed key, the dead letter goes to one queue, and only that queue's ACLs count.
+        // With the default exchange and a fixed key, the dead letter goes to one queue, and only
+        // that queue's ACLs count.
         let targets_one_queue =
             self.exchange.name.local.is_empty() && queue.arguments.dead_letter_key.is_some();
         for author in routes.filter_map(|route| self.topology.author(&route)) {
@@ -110,7 +117,8 @@ impl<'a> RouteAclCheck<'a> {
         Ok(())
     }
 
-    /// Routes the message from `exchange` on. Returns the queues that it reaches, or the first ACL that `denial_of` finds for a hop.
+    /// Routes the message from `exchange` on. Returns the queues that it reaches, or the first ACL
+    /// that `denial_of` finds for a hop.
     fn route_checking_hops(
         &self,
         exchange: &'a Exchange,

@@ -1,6 +1,8 @@
-//! The requests between nodes about queues. The encoding identifies variants by position, so new variants go to the end.
+//! The requests between nodes about queues. The encoding identifies variants by position, so new
+//! variants go to the end.
 //!
-//! A consumer is attached to the dispatcher of each partition of its queue. At each, it has at most one [`QueueRequest::Fetch`] and one [`QueueRequest::Update`] in flight, and may repeat both.
+//! A consumer is attached to the dispatcher of each partition of its queue. At each, it has at most
+//! one [`QueueRequest::Fetch`] and one [`QueueRequest::Update`] in flight, and may repeat both.
 
 use gateway::link::{self, Effect};
 use std::ops::Range;
@@ -18,7 +20,8 @@ impl link::Request for DispatcherRequest {
     const NAME: &'static str = "amqp.dispatcher";
     type Response = gateway::Result<QueueResponse>;
 
-    /// Classifies the request, which decides whether it may be retried, and whether a fenced node may send it.
+    /// Classifies the request, which decides whether it may be retried, and whether a fenced node
+    /// may send it.
     fn effect(&self) -> Effect {
         match self.1 {
             QueueRequest::Count { .. }
@@ -34,8 +37,9 @@ impl link::Request for DispatcherRequest {
     }
 }
 
-/// Direct replies, as records, for the consumer with this token. [`QueueResponse::Updated`] tells how many it could buffer.
-/// An empty list says that the consumer has missed replies, and cancels it.
+/// Direct replies, as records, for the consumer with this token. [`QueueResponse::Updated`] tells
+/// how many it could buffer. An empty list says that the consumer has missed replies, and cancels
+/// it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
 
@@ -45,7 +49,8 @@ link::request!(DirectReplies, "amqp.direct_replies", Write, Data => gateway::Res
 pub(crate) enum QueueRequest {
     /// Adds a consumer.
     Attach(Box<AttachRequest>),
-    /// Confirms that the consumer has received so many deliveries in all, and waits for further ones. Without `wants_records`, it is only a heartbeat.
+    /// Confirms that the consumer has received so many deliveries in all, and waits for further
+    /// ones. Without `wants_records`, it is only a heartbeat.
     Fetch {
         consumer_id: u64,
         received_count: u64,
@@ -55,19 +60,24 @@ pub(crate) enum QueueRequest {
         consumer_id: u64,
         update: Arc<ConsumerUpdate>,
     },
-    /// Counts the messages and lists the consumers. With `is_client_use`, it also restarts the time of `x-expires`.
+    /// Counts the messages and lists the consumers. With `is_client_use`, it also restarts the time
+    /// of `x-expires`.
     Count {
         is_client_use: bool,
     },
     Purge,
     /// Like `Count`, but also counts as ready the records behind an open transaction.
     CountAll {
-        /// Also counts what a deletion would lose on its way: dead letters, and deliveries that no consumer's node has yet.
+        /// Also counts what a deletion would lose on its way: dead letters, and deliveries that no
+        /// consumer's node has yet.
         for_deletion: bool,
     },
-    /// Prepares the deletion of the queue. Responds once the pending dead letters are stored, beyond the limits of their target queues if need be. It does not wait for dead letters that are unroutable or rejected.
+    /// Prepares the deletion of the queue. Responds once the pending dead letters are stored,
+    /// beyond the limits of their target queues if need be. It does not wait for dead letters that
+    /// are unroutable or rejected.
     StoreDeadLetters,
-    /// Describes the consumer with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
+    /// Describes the consumer with this id, as the only consumer of an otherwise empty count. Only
+    /// the leader's own node sends it.
     DescribeConsumer(u64),
     /// Asks for the rates of the queue, and for what each consumer holds.
     Activity,
@@ -93,7 +103,8 @@ pub(crate) struct AttachRequest {
 pub(crate) struct StreamCursor {
     /// The offset of its next record.
     pub position: i64,
-    /// The leader epoch in which the log has reached that offset. `None` if its client has named the offset.
+    /// The leader epoch in which the log has reached that offset. `None` if its client has named
+    /// the offset.
     pub epoch: Option<i32>,
     pub filter: Option<StreamFilter>,
 }
@@ -129,7 +140,8 @@ pub(crate) struct ConsumerUpdate {
 pub(crate) struct DeliveredRange {
     pub offsets: Range<i64>,
     pub priority_level: u8,
-    /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
+    /// The leader epoch of the delivery. After an unclean election, the offsets may be those of
+    /// other records.
     pub epoch: i32,
 }
 
@@ -138,7 +150,8 @@ impl DeliveredRange {
         self.offsets.end - self.offsets.start
     }
 
-    /// Extends the range by `next` if that follows directly, with the same priority and epoch. Returns whether it did.
+    /// Extends the range by `next` if that follows directly, with the same priority and epoch.
+    /// Returns whether it did.
     pub(crate) fn try_extend(&mut self, next: &DeliveredRange) -> bool {
         let follows = (self.offsets.end, self.priority_level, self.epoch)
             == (next.offsets.start, next.priority_level, next.epoch);
@@ -149,9 +162,11 @@ impl DeliveredRange {
     }
 }
 
-/// Whether a consumer also gets the next record in a round robin, given its unsettled messages and the deliveries so far.
+/// Whether a consumer also gets the next record in a round robin, given its unsettled messages and
+/// the deliveries so far.
 ///
-/// Consecutive records share one bookkeeping entry. So consumers that hold very many get their records in runs, which saves memory.
+/// Consecutive records share one bookkeeping entry. So consumers that hold very many get their
+/// records in runs, which saves memory.
 pub(crate) fn keeps_round_robin_turn(unsettled_count: i64, delivery_count: u64) -> bool {
     const MANY_UNSETTLED: i64 = 4_096;
     const RUN_LENGTH: u64 = 32;
@@ -165,7 +180,8 @@ pub enum Outcome {
     Accept,
     /// The message is delivered again, from its old position in the queue.
     Requeue,
-    /// The message is delivered again from its old position, and this delivery does not count as a failure.
+    /// The message is delivered again from its old position, and this delivery does not count as a
+    /// failure.
     Release,
     /// The message becomes a dead letter, if its queue has a dead-letter exchange.
     Reject,
@@ -187,15 +203,18 @@ pub struct SubscriptionOptions {
     pub priority: i64,
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
-    /// The consumer sends no acknowledgements: a message is finished once it is written to the socket.
+    /// The consumer sends no acknowledgements: a message is finished once it is written to the
+    /// socket.
     pub no_ack: bool,
     /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
-    /// The subscription does not count as a consumer of the queue. That holds for `basic.get`, browsers and cancelled consumers.
+    /// The subscription does not count as a consumer of the queue. That holds for `basic.get`,
+    /// browsers and cancelled consumers.
     pub is_transient: bool,
     /// The consumer gets only the messages that pass this JMS selector.
     pub selector: Option<String>,
-    /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues reject it.
+    /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other
+    /// queues reject it.
     #[serde(skip)]
     pub stream_start: Option<StreamStart>,
     /// Which messages of a stream queue the consumer wants.
@@ -212,7 +231,8 @@ pub enum StreamStart {
     Last,
     /// The next message that is stored.
     Next,
-    /// The message with this offset, or the next one. The consumer waits for an offset that is still to come.
+    /// The message with this offset, or the next one. The consumer waits for an offset that is
+    /// still to come.
     Offset(i64),
     /// The first message from this time on, in milliseconds since 1970.
     Time(i64),
@@ -238,8 +258,8 @@ impl StreamStart {
 pub enum QueueResponse {
     /// The dispatcher has no such consumer. It may be a new dispatcher.
     UnknownConsumer,
-    /// An exclusive consumer is in the way, or the new one wants to be exclusive. To [`QueueRequest::StoreDeadLetters`]: dead letters
-    /// remain that must not be lost.
+    /// An exclusive consumer is in the way, or the new one wants to be exclusive. To
+    /// [`QueueRequest::StoreDeadLetters`]: dead letters remain that must not be lost.
     InUse,
     Attached,
     /// The deliveries that follow those that were confirmed.
@@ -256,7 +276,8 @@ pub enum QueueResponse {
     Counted(Depth),
     /// To [`QueueRequest::StoreDeadLetters`].
     DeadLettersStored,
-    /// The deliveries and settlements in a second, and the consumers with the messages that each holds.
+    /// The deliveries and settlements in a second, and the consumers with the messages that each
+    /// holds.
     Activity([f64; 2], Vec<(ConsumerView, ConsumerOrigin, i64)>),
 }
 

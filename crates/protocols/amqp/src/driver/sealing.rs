@@ -45,9 +45,12 @@ pub(super) struct Unseal(SealId);
 link::request!(Unseal, "amqp.unseal", Conditional, Data => Result<()>);
 
 impl QueueManager {
-    /// Deletes a queue if `check` accepts its counts, and returns them. `delete` submits the request.
+    /// Deletes a queue if `check` accepts its counts, and returns them. `delete` submits the
+    /// request.
     ///
-    /// Each partition is first *sealed*: its leader rejects new messages and consumers, so nothing reaches the queue between the check and the deletion. The deletion names the leader epochs of the seals, and is ignored if one has changed.
+    /// Each partition is first *sealed*: its leader rejects new messages and consumers, so nothing
+    /// reaches the queue between the check and the deletion. The deletion names the leader epochs
+    /// of the seals, and is ignored if one has changed.
     pub(crate) async fn delete_queue_if<F: Future<Output = Result<bool>>>(
         &self,
         queue: &Queue,
@@ -114,7 +117,9 @@ impl QueueManager {
         Ok(depth)
     }
 
-    /// Seals a partition of a queue before a conditional deletion, so that it accepts no new message or consumer. Returns its counts and its leader epoch, once all its records are committed.
+    /// Seals a partition of a queue before a conditional deletion, so that it accepts no new
+    /// message or consumer. Returns its counts and its leader epoch, once all its records are
+    /// committed.
     pub(super) async fn handle_seal(
         self: Arc<QueueManager>,
         SealPartition(id): SealPartition,
@@ -155,14 +160,17 @@ impl QueueManager {
         }
     }
 
-    /// Ends a seal whose caller does not delete the queue, so that the partition accepts messages again.
+    /// Ends a seal whose caller does not delete the queue, so that the partition accepts messages
+    /// again.
     pub(super) fn handle_unseal(&self, Unseal(id): &Unseal) {
         self.seals.0.lock().remove(id);
     }
 
-    /// Keeps a partition sealed against messages and consumers until no deletion can rely on that any more: the caller has unsealed it, the queue is deleted, or the leader epoch has changed.
+    /// Keeps a partition sealed against messages and consumers until no deletion can rely on that
+    /// any more: the caller has unsealed it, the queue is deleted, or the leader epoch has changed.
     ///
-    /// If the deletion is overdue, this asks for a new leader epoch, because only that rules out a late deletion.
+    /// If the deletion is overdue, this asks for a new leader epoch, because only that rules out a
+    /// late deletion.
     async fn hold_seal(
         self: Arc<QueueManager>,
         seal: AppendBlocker,

@@ -1,5 +1,5 @@
-//! What a node does for its queues: it passes requests to dispatchers, starts those that have work, and removes what has
-//! lost its owner.
+//! What a node does for its queues: it passes requests to dispatchers, starts those that have work,
+//! and removes what has lost its owner.
 
 use super::rpc::{DirectReplies, DispatcherRequest};
 use gateway::limits::COMMIT_TIMEOUT;
@@ -75,7 +75,8 @@ impl QueueManager {
             });
     }
 
-    /// Passes RabbitMQ direct replies to their consumer on this node, and responds with how many it has accepted. An empty list says that replies were lost, which cancels the consumer.
+    /// Passes RabbitMQ direct replies to their consumer on this node, and responds with how many it
+    /// has accepted. An empty list says that replies were lost, which cancels the consumer.
     fn handle_direct_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueResponse {
         let consumer = self
             .reply_consumers
@@ -98,7 +99,9 @@ impl QueueManager {
         }
     }
 
-    /// Passes a request to the dispatcher of a queue's partition on this node, and waits for its response. Counts and purges also cover the delayed messages, which the dispatcher does not see.
+    /// Passes a request to the dispatcher of a queue's partition on this node, and waits for its
+    /// response. Counts and purges also cover the delayed messages, which the dispatcher does not
+    /// see.
     pub(super) async fn handle_dispatcher_request(
         self: Arc<QueueManager>,
         dispatcher_request: DispatcherRequest,
@@ -159,10 +162,12 @@ impl QueueManager {
         Ok(response)
     }
 
-    /// Counts or discards the delayed messages of a queue's partition that are not due yet. Returns their number and, for a queue with a limit, their bytes.
+    /// Counts or discards the delayed messages of a queue's partition that are not due yet. Returns
+    /// their number and, for a queue with a limit, their bytes.
     ///
-    /// The dispatcher has to be asked afterwards, so that no message is missed when it becomes due. A topic that existed before its queue
-    /// is left alone, because its delayed messages belong to other consumers too.
+    /// The dispatcher has to be asked afterwards, so that no message is missed when it becomes due.
+    /// A topic that existed before its queue is left alone, because its delayed messages belong to
+    /// other consumers too.
     async fn process_delayed_messages(
         &self,
         (topic, queue_id, partition_index): DispatcherKey,
@@ -192,9 +197,12 @@ impl QueueManager {
         ))
     }
 
-    /// The node's background task for queues. After each change of the metadata, it closes all connections if the node was fenced or is cut off, starts the dispatchers that have work, and deletes the exclusive queues of ended connections.
+    /// The node's background task for queues. After each change of the metadata, it closes all
+    /// connections if the node was fenced or is cut off, starts the dispatchers that have work, and
+    /// deletes the exclusive queues of ended connections.
     ///
-    /// It runs as long as the gateway does, and wakes rarely while there is neither a queue nor a connection.
+    /// It runs as long as the gateway does, and wakes rarely while there is neither a queue nor a
+    /// connection.
     pub(crate) async fn run_maintenance(self: Arc<QueueManager>) {
         let mut metadata_changes = self.node().applied_version.subscribe();
         let mut last_in_contact_at = self.now();
@@ -218,7 +226,8 @@ impl QueueManager {
                 last_in_contact_at = self.now();
             }
 
-            // The other nodes have taken this node's exclusive queues and deliveries away, or soon will.
+            // The other nodes have taken this node's exclusive queues and deliveries away, or soon
+            // will.
             if previous_brokers.iter().any(|registration| {
                 registration.0 == node.id && !live_brokers.contains(registration)
             }) || self.now() > last_in_contact_at + UNAVAILABLE_TIME_MAX
@@ -280,8 +289,8 @@ impl QueueManager {
         }
     }
 
-    /// Whether `owner` is a connection that has ended, and this node has to delete its exclusive queues. That is the task of the owner's
-    /// node, or of the controller if that node is gone.
+    /// Whether `owner` is a connection that has ended, and this node has to delete its exclusive
+    /// queues. That is the task of the owner's node, or of the controller if that node is gone.
     fn must_clean_up_after(&self, image: &Image, owner: Owner) -> bool {
         let is_registered = image
             .broker(owner.node)
@@ -308,7 +317,9 @@ async fn wait_for_open_transactions(queue_manager: &QueueManager, partition: &Ar
     }
 }
 
-/// Passes a request to the dispatcher of a queue's partition, and starts the dispatcher if necessary. A `request` of `None` only wakes or starts it. A count for an idle queue gets its response without a dispatcher, where that is possible.
+/// Passes a request to the dispatcher of a queue's partition, and starts the dispatcher if
+/// necessary. A `request` of `None` only wakes or starts it. A count for an idle queue gets its
+/// response without a dispatcher, where that is possible.
 fn send_to_dispatcher(
     queue_manager: &Arc<QueueManager>,
     key @ (topic, queue_id, partition_index): DispatcherKey,
@@ -349,7 +360,8 @@ fn send_to_dispatcher(
     let partition = queue_manager.leader_partition(topic, partition_index)?;
     let summary = summary.filter(|summary| summary.leader_epoch == partition.leader_epoch());
 
-    // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
+    // A queue on an existing topic has to store where it begins, so that it can count what is
+    // deleted from there on.
     let has_new_topic = queue.owns_topic
         && queue_manager
             .node()
@@ -386,7 +398,9 @@ fn send_to_dispatcher(
     Ok(())
 }
 
-/// Goes through this node's dispatchers after a change of the metadata. Wakes the running ones in `wake_scope`, and forgets the idle ones whose queue is gone. Starts those that have work without a request: an expired message, or a queue with TTLs, limits or dead letters.
+/// Goes through this node's dispatchers after a change of the metadata. Wakes the running ones in
+/// `wake_scope`, and forgets the idle ones whose queue is gone. Starts those that have work without
+/// a request: an expired message, or a queue with TTLs, limits or dead letters.
 fn start_and_wake_dispatchers(
     queue_manager: &Arc<QueueManager>,
     image: &Image,
@@ -441,7 +455,8 @@ fn start_and_wake_dispatchers(
     }
 }
 
-/// Returns how many messages wait in a partition, if that is known without a dispatcher: because the closed log is empty, or because the `summary` of the last dispatcher is still valid.
+/// Returns how many messages wait in a partition, if that is known without a dispatcher: because
+/// the closed log is empty, or because the `summary` of the last dispatcher is still valid.
 fn idle_ready_count(
     queue_manager: &QueueManager,
     partition: &Partition,

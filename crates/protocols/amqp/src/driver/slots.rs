@@ -10,7 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::rpc::{QueueRequest, QueueResponse};
 
-/// A request with the channel for its response. `None` asks the dispatcher to look at the metadata again.
+/// A request with the channel for its response. `None` asks the dispatcher to look at the metadata
+/// again.
 pub(crate) type DispatcherMessage = Option<(QueueRequest, Responder)>;
 /// The caller of a request.
 pub(crate) struct Responder {
@@ -57,7 +58,8 @@ pub(crate) struct IdleSummary {
     pub backlog_counts: Option<Box<BacklogCounts>>,
 }
 
-/// The counts of a backlog. They stay valid as long as the progress of each priority ends at `progress_ends`.
+/// The counts of a backlog. They stay valid as long as the progress of each priority ends at
+/// `progress_ends`.
 #[derive(Clone)]
 pub(crate) struct BacklogCounts {
     /// The end of each priority's progress.
@@ -77,7 +79,9 @@ impl Dispatchers {
         self.0.lock().remove(&key);
     }
 
-    /// Replaces a running dispatcher with its summary, unless a request has arrived for it. Returns whether it did, and the dispatcher may end. `has_no_request` is called under the lock, so that no request is lost.
+    /// Replaces a running dispatcher with its summary, unless a request has arrived for it. Returns
+    /// whether it did, and the dispatcher may end. `has_no_request` is called under the lock, so
+    /// that no request is lost.
     pub(crate) fn mark_idle(
         &self,
         key: DispatcherKey,
@@ -89,7 +93,8 @@ impl Dispatchers {
     }
 }
 
-/// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
+/// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead
+/// letters or auto-delete.
 pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
     let queue_arguments = &queue.arguments;
     queue_arguments

@@ -1,4 +1,5 @@
-//! Counts what the clients of this node do, for each virtual host, queue and exchange. The counts begin when the node starts.
+//! Counts what the clients of this node do, for each virtual host, queue and exchange. The counts
+//! begin when the node starts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 const RATE_PERIOD: Duration = Duration::from_secs(5);
 const EVENT_COUNT: usize = MessageEvent::Acknowledged as usize + 1;
 
-/// What is counted. [`MessageStats`] are encoded by position, so a new event needs a new request between nodes.
+/// What is counted. [`MessageStats`] are encoded by position, so a new event needs a new request
+/// between nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MessageEvent {
     Published,
@@ -150,7 +152,8 @@ impl VhostTraffic {
         }
     }
 
-    /// Counts one message that a client has published to an exchange, and that was routed to `queues`.
+    /// Counts one message that a client has published to an exchange, and that was routed to
+    /// `queues`.
     pub(crate) fn count_published(&self, exchange: &Exchange, queues: &[&Arc<Queue>]) {
         self.total.add(MessageEvent::Published, 1);
         add_to_counter(
@@ -170,7 +173,9 @@ impl VhostTraffic {
         }
     }
 
-    /// Computes the message rates of a virtual host over the last `seconds`, and drops the counters of deleted queues and exchanges. The metadata is read after taking each lock, so it includes every queue and exchange that was counted.
+    /// Computes the message rates of a virtual host over the last `seconds`, and drops the counters
+    /// of deleted queues and exchanges. The metadata is read after taking each lock, so it includes
+    /// every queue and exchange that was counted.
     fn update_rates(&self, node: &Node, vhost: &str, seconds: f32) {
         self.total.update_rates(seconds);
 
@@ -202,7 +207,8 @@ impl Traffic {
         self.vhosts.lock().entry(vhost.clone()).or_default().clone()
     }
 
-    /// Returns this node's message counts and rates for a virtual host, a queue or an exchange. `None` if nothing was counted for it.
+    /// Returns this node's message counts and rates for a virtual host, a queue or an exchange.
+    /// `None` if nothing was counted for it.
     pub(crate) fn stats_of(&self, subject: &StatsSubject) -> Option<MessageStats> {
         let (StatsSubject::Vhost(vhost)
         | StatsSubject::Queue(vhost, _)
@@ -223,7 +229,8 @@ impl Traffic {
         }
     }
 
-    /// Recomputes all message rates if their period has passed, and drops the counters of deleted virtual hosts.
+    /// Recomputes all message rates if their period has passed, and drops the counters of deleted
+    /// virtual hosts.
     pub(crate) fn update_rates(&self, node: &Node, now: Duration) {
         let mut sampled_at = self.sampled_at.lock();
         let period = now.saturating_sub(*sampled_at);

@@ -68,8 +68,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Whether a user exists. On a broker without security `guest` counts too, because it can log in and test fixtures give it
-    /// permissions.
+    /// Whether a user exists. On a broker without security `guest` counts too, because it can log
+    /// in and test fixtures give it permissions.
     pub(super) fn user_exists(&self, name: &str) -> bool {
         let security = self.agent.gateway().guard();
         security.policy().users().contains_key(name)
@@ -84,7 +84,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Lists the permissions of the user or the virtual host `name`. `collection` says which: it is `users` or `vhosts`.
+    /// Lists the permissions of the user or the virtual host `name`. `collection` says which: it is
+    /// `users` or `vhosts`.
     pub(super) fn list_permissions_of(&self, collection: &str, name: &str) -> Result<Response> {
         let mut permissions = self.agent.rabbitmq_permissions()?;
         permissions.retain(|permission| {
@@ -131,7 +132,8 @@ impl ManagementRequest {
         .await
     }
 
-    /// Handles `PUT /api/users/NAME`, which creates or updates a user: sets its password if the body has one, and replaces the ACLs for its RabbitMQ tags.
+    /// Handles `PUT /api/users/NAME`, which creates or updates a user: sets its password if the
+    /// body has one, and replaces the ACLs for its RabbitMQ tags.
     async fn put_user(&self, name: &str) -> Result<Response> {
         let agent = &self.agent;
         let body_field = |field: &str| self.body[field].as_str().filter(|value| !value.is_empty());

@@ -1,4 +1,5 @@
-//! The health checks. Except for `alarms` and `node-is-quorum-critical`, each is about the node that responds.
+//! The health checks. Except for `alarms` and `node-is-quorum-critical`, each is about the node
+//! that responds.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -44,7 +45,8 @@ fn normalize_protocol(name: &str) -> String {
 }
 
 impl ManagementRequest {
-    /// Runs the RabbitMQ health check that `path` names. A failure gets status 503 with its reasons. Every check also fails while this node cannot serve clients.
+    /// Runs the RabbitMQ health check that `path` names. A failure gets status 503 with its
+    /// reasons. Every check also fails while this node cannot serve clients.
     pub(super) async fn run_health_check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let CheckResult {
@@ -102,7 +104,8 @@ impl ManagementRequest {
         ))
     }
 
-    /// Returns a sentence for each disk or memory alarm of the node `name`, or (with `None`) of all nodes.
+    /// Returns a sentence for each disk or memory alarm of the node `name`, or (with `None`) of all
+    /// nodes.
     async fn active_alarms(&self, name: Option<&str>) -> Vec<String> {
         let mut reasons = Vec::new();
         for node in self.nodes_as_json().await {
@@ -156,7 +159,8 @@ impl ManagementRequest {
         })
     }
 
-    /// The health check that passes if this node has a listener for each protocol in `names`, which commas separate.
+    /// The health check that passes if this node has a listener for each protocol in `names`, which
+    /// commas separate.
     fn check_protocols(&self, names: &str) -> CheckResult {
         let requested = Vec::from_iter(names.split(',').map(normalize_protocol));
         let open_protocols = Vec::from_iter(

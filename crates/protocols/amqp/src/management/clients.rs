@@ -1,4 +1,5 @@
-//! Connections and channels. Without the permission to describe the cluster, a user sees only its own.
+//! Connections and channels. Without the permission to describe the cluster, a user sees only its
+//! own.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -28,7 +29,8 @@ fn connection_name(client: &ClientView) -> String {
     format!("{}{NAME_SEPARATOR}{}", client.peer, client.id)
 }
 
-/// Describes a connection in RabbitMQ's JSON. `client` is missing during a handshake, and while the cluster is being upgraded.
+/// Describes a connection in RabbitMQ's JSON. `client` is missing during a handshake, and while the
+/// cluster is being upgraded.
 fn connection_to_json(connection: &OpenConnection, client: Option<&ClientView>) -> Json {
     let (peer_ip, port) = connection.address.rsplit_once(':').unwrap_or_default();
     let mut json = json!({
@@ -102,7 +104,8 @@ pub(super) fn add_channel_details(consumer: &mut Json, client: &ClientView) {
 }
 
 impl ManagementRequest {
-    /// Lists the AMQP and STOMP connections with these ids, or all, over all nodes. Without permission to describe the cluster, the caller gets only its own.
+    /// Lists the AMQP and STOMP connections with these ids, or all, over all nodes. Without
+    /// permission to describe the cluster, the caller gets only its own.
     pub(super) async fn visible_clients(&self, ids: Option<BTreeSet<String>>) -> Vec<ClientView> {
         let mut clients = self.agent.queue_manager.list_cluster_clients(ids).await;
         if !self.agent.is_allowed(Action::Describe, Resource::CLUSTER) {
@@ -111,7 +114,8 @@ impl ManagementRequest {
         clients
     }
 
-    /// Lists the AMQP connections of the cluster. Fails if there are more than one response can hold.
+    /// Lists the AMQP connections of the cluster. Fails if there are more than one response can
+    /// hold.
     pub(super) async fn open_connections(&self) -> Result<Vec<OpenConnection>> {
         let listing =
             connections::list(&self.agent, amqp_connection_query(CONNECTIONS_MAX)).await?;
@@ -124,7 +128,8 @@ impl ManagementRequest {
         Ok(listing.items)
     }
 
-    /// Describes the cluster's AMQP connections in RabbitMQ's JSON, each with the details of its handshake where those are known.
+    /// Describes the cluster's AMQP connections in RabbitMQ's JSON, each with the details of its
+    /// handshake where those are known.
     async fn connections_as_json(&self) -> Result<Vec<Json>> {
         let open_connections = self.open_connections().await?;
         let clients = self.visible_clients(None).await;
@@ -135,7 +140,8 @@ impl ManagementRequest {
             .collect())
     }
 
-    /// Lists the connections. `filter` has the name of a JSON field, and the value that it must have.
+    /// Lists the connections. `filter` has the name of a JSON field, and the value that it must
+    /// have.
     pub(super) async fn list_connections(&self, filter: Option<(&str, &str)>) -> Result<Response> {
         self.agent.require_vhost_exists(
             filter

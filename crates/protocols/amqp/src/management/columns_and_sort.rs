@@ -8,7 +8,8 @@ fn field_at_path<'a>(entry: &'a Json, path: &str) -> &'a Json {
     path.split('.').fold(entry, |value, name| &value[name])
 }
 
-/// Keeps only the fields that `columns` lists, in an entry or in each entry of a list. `columns` has dotted paths, separated by commas. If it is empty, all fields stay.
+/// Keeps only the fields that `columns` lists, in an entry or in each entry of a list. `columns`
+/// has dotted paths, separated by commas. If it is empty, all fields stay.
 pub(super) fn select_columns(value: Json, columns: &str) -> Json {
     match value {
         _ if columns.is_empty() => value,

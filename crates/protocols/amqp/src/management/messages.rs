@@ -60,7 +60,8 @@ fn parse_number(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| json.as_str()?.parse().ok())
 }
 
-/// Describes a delivery in RabbitMQ's JSON. `remaining` is the number of messages behind it in the queue, and the body is truncated to `bytes_max`.
+/// Describes a delivery in RabbitMQ's JSON. `remaining` is the number of messages behind it in the
+/// queue, and the body is truncated to `bytes_max`.
 fn delivery_to_json(
     delivery: &Delivery,
     remaining: i64,
@@ -92,7 +93,8 @@ fn delivery_to_json(
 }
 
 impl ManagementRequest {
-    /// Publishes the message in the request's body to an exchange, and responds with whether it was routed.
+    /// Publishes the message in the request's body to an exchange, and responds with whether it was
+    /// routed.
     pub(super) async fn publish(&self, vhost: &str, exchange: &str) -> Result<Response> {
         let Publish {
             routing_key: key,
@@ -150,7 +152,8 @@ impl ManagementRequest {
         ))
     }
 
-    /// Handles `POST /api/queues/VHOST/NAME/get`: takes messages from a queue, and settles them as `ackmode` says. Requeued messages do not count against a delivery limit.
+    /// Handles `POST /api/queues/VHOST/NAME/get`: takes messages from a queue, and settles them as
+    /// `ackmode` says. Requeued messages do not count against a delivery limit.
     pub(super) async fn get_messages(&self, vhost: &str, queue: &str) -> Result<Response> {
         let outcome = match self.body["ackmode"].as_str().unwrap_or_default() {
             "ack_requeue_true" | "reject_requeue_true" => Outcome::Release,
@@ -197,7 +200,8 @@ impl ManagementRequest {
         }
 
         receiver.settle(0..=u64::MAX, outcome, None);
-        // The settlements may have taken effect even if closing fails, so the caller gets the messages in any case.
+        // The settlements may have taken effect even if closing fails, so the caller gets the
+        // messages in any case.
         drop(receiver.close().await);
         Ok(json_ok(messages))
     }

@@ -28,7 +28,8 @@ pub(super) fn listeners_as_json(processes: &BTreeMap<NodeId, ProcessStats>) -> V
     entries.collect()
 }
 
-/// Adds the uptime, memory, file and disk limits of a node's process to its JSON, under RabbitMQ's names.
+/// Adds the uptime, memory, file and disk limits of a node's process to its JSON, under RabbitMQ's
+/// names.
 fn add_process_stats(node: &mut Json, process: &ProcessStats) {
     node["uptime"] = json!(u64::try_from(process.uptime.as_millis()).ok());
     node["mem_used"] = json!(process.resident_bytes);
@@ -40,14 +41,16 @@ fn add_process_stats(node: &mut Json, process: &ProcessStats) {
     node["disk_free_limit"] = json!(process.disk_reserve_bytes);
 }
 
-/// Adds the free disk space to the JSON of a node. RabbitMQ reports one disk, so the fullest one stands for all.
+/// Adds the free disk space to the JSON of a node. RabbitMQ reports one disk, so the fullest one
+/// stands for all.
 fn add_disk_stats(node: &mut Json, disks: &[DiskStats]) {
     node["disk_free"] = json!(disks.iter().filter_map(|disk| disk.free_bytes).min());
     node["disk_free_alarm"] = json!(disks.iter().any(|disk| disk.is_full));
 }
 
 impl ManagementRequest {
-    /// Describes all nodes in RabbitMQ's JSON. A node that does not respond is listed without its statistics.
+    /// Describes all nodes in RabbitMQ's JSON. A node that does not respond is listed without its
+    /// statistics.
     pub(super) async fn nodes_as_json(&self) -> Vec<Json> {
         let gateway = self.agent.gateway();
         let (cluster_stats, processes) = tokio::join!(
@@ -86,7 +89,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Responds with the memory of a node. It has only the total, because RabbitMQ's breakdown is specific to Erlang.
+    /// Responds with the memory of a node. It has only the total, because RabbitMQ's breakdown is
+    /// specific to Erlang.
     pub(super) async fn get_node_memory(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let nodes = self.nodes_as_json().await;

@@ -14,7 +14,8 @@ use crate::admin::definitions::parse_definition;
 use crate::admin::parameters::{LimitScope, TopicPermissionDefinition};
 
 impl ManagementRequest {
-    /// Lists, sets or deletes the limits of virtual hosts or of users. `path` is what follows `vhost-limits` or `user-limits`.
+    /// Lists, sets or deletes the limits of virtual hosts or of users. `path` is what follows
+    /// `vhost-limits` or `user-limits`.
     pub(super) async fn serve_limits(
         &self,
         method: &str,
@@ -98,7 +99,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Lists, sets or deletes topic permissions. `path` is what follows `topic-permissions`: a virtual host, a user and an exchange.
+    /// Lists, sets or deletes topic permissions. `path` is what follows `topic-permissions`: a
+    /// virtual host, a user and an exchange.
     pub(super) async fn serve_topic_permissions(
         &self,
         method: &str,
@@ -140,7 +142,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Returns the topic permissions of the user or the virtual host `name`. `collection` says which: it is `users` or `vhosts`.
+    /// Returns the topic permissions of the user or the virtual host `name`. `collection` says
+    /// which: it is `users` or `vhosts`.
     pub(super) fn topic_permissions_of(
         &self,
         collection: &str,
@@ -157,7 +160,8 @@ impl ManagementRequest {
         Ok(permissions)
     }
 
-    /// Responds with the topic permissions of the user or the virtual host `name`, or with 404 if that does not exist. `collection` is `users` or `vhosts`.
+    /// Responds with the topic permissions of the user or the virtual host `name`, or with 404 if
+    /// that does not exist. `collection` is `users` or `vhosts`.
     pub(super) fn list_topic_permissions_of(
         &self,
         collection: &str,
@@ -184,7 +188,10 @@ impl ManagementRequest {
         Ok(())
     }
 
-    /// Removes these RabbitMQ topic permissions of a deleted virtual host. A topic permission restricts routing keys. So it stays if its user would still have access to a new virtual host of the same name: through an ACL, or because the broker allows everything that no ACL covers.
+    /// Removes these RabbitMQ topic permissions of a deleted virtual host. A topic permission
+    /// restricts routing keys. So it stays if its user would still have access to a new virtual
+    /// host of the same name: through an ACL, or because the broker allows everything that no ACL
+    /// covers.
     pub(super) async fn remove_unneeded_topic_permissions(
         &self,
         mut permissions: Vec<TopicPermissionDefinition>,

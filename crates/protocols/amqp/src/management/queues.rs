@@ -19,7 +19,8 @@ use crate::driver::traffic::StatsSubject;
 use crate::naming::node_name;
 use crate::session::connection::DeleteConditions;
 
-/// A temporary JSON field with the id of a consumer's connection. It is removed when the connection is looked up.
+/// A temporary JSON field with the id of a consumer's connection. It is removed when the connection
+/// is looked up.
 const CONNECTION_ID_FIELD: &str = "connection";
 
 /// Describes a consumer of `queue` in RabbitMQ's JSON.
@@ -37,10 +38,12 @@ fn consumer_to_json(queue: &Queue, active_consumer: &ActiveConsumer) -> Json {
 }
 
 impl ManagementRequest {
-    /// Returns the queues that the caller may describe, in one virtual host or (with `None`) in all.
+    /// Returns the queues that the caller may describe, in one virtual host or (with `None`) in
+    /// all.
     pub(super) fn visible_queues(&self, vhost: Option<&str>) -> Result<Vec<Arc<Queue>>> {
         self.agent.require_vhost_exists(vhost)?;
-        // A virtual host without access is an error and not an empty list, which an autoscaler would take as zero messages.
+        // A virtual host without access is an error and not an empty list, which an autoscaler
+        // would take as zero messages.
         if vhost.is_some_and(|vhost| {
             !self.agent.can_access_vhost(vhost)
                 || self.agent.list_vhosts().iter().all(|name| **name != *vhost)
@@ -57,7 +60,8 @@ impl ManagementRequest {
         Ok(visible.cloned().collect())
     }
 
-    /// Describes queues in RabbitMQ's JSON, with their counts, message statistics and the channels of their consumers.
+    /// Describes queues in RabbitMQ's JSON, with their counts, message statistics and the channels
+    /// of their consumers.
     async fn queues_with_details(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let subjects = queues
             .iter()
@@ -70,7 +74,8 @@ impl ManagementRequest {
         entries
     }
 
-    /// Adds the connection and the channel to each consumer in `entries`, which are queues in RabbitMQ's JSON.
+    /// Adds the connection and the channel to each consumer in `entries`, which are queues in
+    /// RabbitMQ's JSON.
     async fn add_consumer_channels(&self, entries: &mut [Json]) {
         let consumer_lists = entries
             .iter_mut()
@@ -101,7 +106,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Describes queues in RabbitMQ's JSON, with the counts and the consumers that their leaders report.
+    /// Describes queues in RabbitMQ's JSON, with the counts and the consumers that their leaders
+    /// report.
     pub(super) async fn queues_with_counts(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let cluster_stats = self.agent.gateway().stats_collector().cluster_stats().await;
         let pending_entries = queues.into_iter().map(|queue| {
@@ -113,7 +119,8 @@ impl ManagementRequest {
             .await
     }
 
-    /// Describes queues with their counts, so that those can be summed. A queue that is deleted meanwhile has no counts, and is left out.
+    /// Describes queues with their counts, so that those can be summed. A queue that is deleted
+    /// meanwhile has no counts, and is left out.
     pub(super) async fn existing_queues_with_counts(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let entries = self.queues_with_counts(queues.clone()).await;
 
@@ -125,7 +132,8 @@ impl ManagementRequest {
             .collect()
     }
 
-    /// Describes one queue in RabbitMQ's JSON. `publish_rate` is its new messages per second. As in RabbitMQ, a queue that is down has no counts.
+    /// Describes one queue in RabbitMQ's JSON. `publish_rate` is its new messages per second. As in
+    /// RabbitMQ, a queue that is down has no counts.
     async fn queue_to_json(&self, publish_rate: f64, queue: Arc<Queue>) -> Json {
         let (view, activity) = tokio::join!(
             self.agent.build_queue_view(queue.clone()),
@@ -185,7 +193,8 @@ impl ManagementRequest {
         json
     }
 
-    /// Lists the queues of one virtual host, or of all. Unless the list is sorted, only the queues on the requested page are counted.
+    /// Lists the queues of one virtual host, or of all. Unless the list is sorted, only the queues
+    /// on the requested page are counted.
     pub(super) async fn list_queues(&self, vhost: Option<&str>) -> Result<Response> {
         if self.query.sort.is_some() {
             return self
@@ -198,7 +207,8 @@ impl ManagementRequest {
         Ok(respond(self.queues_with_details(page_queues).await))
     }
 
-    /// Responds with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
+    /// Responds with one queue. An autoscaler would take a missing count as zero, so a queue that
+    /// is down is an error here.
     pub(super) async fn get_queue(&self, vhost: &str, name: &str) -> Result<Response> {
         let queue = self
             .agent

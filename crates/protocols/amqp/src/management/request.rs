@@ -73,7 +73,8 @@ impl ManagementRequest {
         json_ok(columns_and_sort::select_columns(value, &self.query.columns))
     }
 
-    /// Responds with a list of the kind that RabbitMQ sorts as the query asks, but does not paginate.
+    /// Responds with a list of the kind that RabbitMQ sorts as the query asks, but does not
+    /// paginate.
     pub(super) fn respond_with_sorted_list(&self, mut entries: Vec<Json>) -> Response {
         if let Some(field) = &self.query.sort {
             columns_and_sort::sort_by_field(&mut entries, field);
@@ -92,7 +93,8 @@ impl ManagementRequest {
         Ok(self.respond_with_columns(json!(value.ok_or_else(not_found)?)))
     }
 
-    /// Parses the body as the definition of a queue, an exchange or a policy, with the virtual host and the name from the path.
+    /// Parses the body as the definition of a queue, an exchange or a policy, with the virtual host
+    /// and the name from the path.
     pub(super) fn parse_body_as_definition<T: DeserializeOwned>(
         &self,
         vhost: &str,
@@ -115,7 +117,9 @@ impl ManagementRequest {
         Ok(parse_definition(body)?)
     }
 
-    /// Filters `items` by name and cuts out the page that the query asks for. Returns that page, and a function that builds the response from its entries in JSON. Without the parameter `page`, it returns the whole list, unfiltered.
+    /// Filters `items` by name and cuts out the page that the query asks for. Returns that page,
+    /// and a function that builds the response from its entries in JSON. Without the parameter
+    /// `page`, it returns the whole list, unfiltered.
     pub(super) fn paginate<T>(
         &self,
         mut items: Vec<T>,

@@ -69,7 +69,8 @@ pub(super) fn vhost_message_stats_json(totals: &MessageStats) -> Json {
 }
 
 impl ManagementRequest {
-    /// Adds RabbitMQ's `message_stats` to each entry. `subjects` has the virtual host, queue or exchange of each. The statistics stay absent if a node does not respond.
+    /// Adds RabbitMQ's `message_stats` to each entry. `subjects` has the virtual host, queue or
+    /// exchange of each. The statistics stay absent if a node does not respond.
     pub(super) async fn add_message_stats(&self, entries: &mut [Json], subjects: &[StatsSubject]) {
         let totals_by_subject = self
             .agent
@@ -88,7 +89,8 @@ impl ManagementRequest {
     }
 }
 
-/// Copies the fields of the JSON object `source` that `target` lacks. So the rates that the leaders of queues have measured stay, which include what other protocols write.
+/// Copies the fields of the JSON object `source` that `target` lacks. So the rates that the leaders
+/// of queues have measured stay, which include what other protocols write.
 pub(super) fn add_missing_fields(target: &mut Json, source: Json) {
     let Json::Object(source) = source else { return };
     for (name, value) in source {

@@ -23,13 +23,15 @@ const EXCHANGE_TYPES: [ExchangeType; 6] = [
     ExchangeType::ConsistentHash,
 ];
 
-/// Responds with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose quorum queues can expire messages.
+/// Responds with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose
+/// quorum queues can expire messages.
 pub(super) fn feature_flags() -> Response {
     let flag = |name| json!({ "name": name, "state": "enabled", "stability": "required", "provided_by": "walser", "desc": "", "doc_url": "" });
     json_ok(["quorum_queue", "stream_queue"].map(flag))
 }
 
-/// Sums each of these fields over all queues. A field is left out if any queue lacks it, as a queue without a leader does.
+/// Sums each of these fields over all queues. A field is left out if any queue lacks it, as a queue
+/// without a leader does.
 fn sum_fields(queues: &[&Json], fields: &[&str]) -> Json {
     let sum = |field: &&str| {
         let total: Option<i64> = queues.iter().map(|queue| queue[*field].as_i64()).sum();
@@ -46,7 +48,8 @@ fn queue_totals(queues: &[&Json]) -> Json {
 }
 
 impl ManagementRequest {
-    /// Handles `GET /api/overview`: the versions, the listeners, and the totals of objects and messages.
+    /// Handles `GET /api/overview`: the versions, the listeners, and the totals of objects and
+    /// messages.
     pub(super) async fn overview(&self) -> Result<Response> {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(
@@ -107,7 +110,8 @@ impl ManagementRequest {
         Ok(self.respond_with_columns(overview))
     }
 
-    /// Sums the message statistics of all virtual hosts that the caller may describe. `None` if a node does not respond.
+    /// Sums the message statistics of all virtual hosts that the caller may describe. `None` if a
+    /// node does not respond.
     async fn total_message_stats(&self) -> Option<MessageStats> {
         let subjects = Vec::from_iter(
             self.agent
@@ -127,7 +131,8 @@ impl ManagementRequest {
         Some(sum)
     }
 
-    /// Responds with the virtual host `name`, or with all that the caller may describe, each with its queue totals and message statistics.
+    /// Responds with the virtual host `name`, or with all that the caller may describe, each with
+    /// its queue totals and message statistics.
     pub(super) async fn list_vhosts(&self, name: Option<&str>) -> Result<Response> {
         let mut vhosts: Vec<Arc<str>> = self.agent.list_vhosts();
         vhosts.retain(|vhost| name.is_none_or(|name| **vhost == *name));

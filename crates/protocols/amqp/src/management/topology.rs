@@ -34,7 +34,8 @@ fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED_CHARACTERS).to_string()
 }
 
-/// Returns RabbitMQ's `properties_key`, which identifies one of the bindings between a source and a destination. For a binding with arguments, it differs from RabbitMQ's own.
+/// Returns RabbitMQ's `properties_key`, which identifies one of the bindings between a source and a
+/// destination. For a binding with arguments, it differs from RabbitMQ's own.
 fn properties_key(binding: &BindingDefinition) -> String {
     let key = percent_encode(&binding.routing_key).replace("%20", "+");
     match (key.is_empty(), binding.arguments.is_empty()) {
@@ -202,7 +203,8 @@ impl ManagementRequest {
         json
     }
 
-    /// The bindings of a virtual host, or of all. They include the implicit binding from the default exchange to each queue.
+    /// The bindings of a virtual host, or of all. They include the implicit binding from the
+    /// default exchange to each queue.
     fn bindings_with_implicit(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
         let implicit_bindings =
             self.visible_queues(vhost)?
@@ -220,7 +222,8 @@ impl ManagementRequest {
             .collect())
     }
 
-    /// Lists, shows, adds or deletes the bindings between the source and the destination of `requested`. `key` is RabbitMQ's `properties_key`, which names one of them.
+    /// Lists, shows, adds or deletes the bindings between the source and the destination of
+    /// `requested`. `key` is RabbitMQ's `properties_key`, which names one of them.
     async fn serve_binding(
         &self,
         method: &str,
@@ -278,7 +281,8 @@ impl ManagementRequest {
         }
     }
 
-    /// Creates or updates a virtual host. As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
+    /// Creates or updates a virtual host. As in RabbitMQ, the user who adds a virtual host gets all
+    /// permissions in it.
     async fn put_vhost(&self, host: &str) -> Result<Response> {
         let agent = &self.agent;
         let queue_type = self.body["default_queue_type"].as_str();
@@ -336,11 +340,13 @@ impl ManagementRequest {
         Ok(no_content())
     }
 
-    /// Imports the RabbitMQ definitions in the body. The API cannot ask the caller how to go on, so a dry run comes first, and any rejected entry in it stops the whole import.
+    /// Imports the RabbitMQ definitions in the body. The API cannot ask the caller how to go on, so
+    /// a dry run comes first, and any rejected entry in it stops the whole import.
     async fn import_definitions(&self, vhost: Option<&str>) -> Result<Response> {
         self.agent.require_vhost_exists(vhost)?;
         let mut file = self.body.clone();
-        // If the path names a virtual host, every entry goes into it, and no user or other host changes.
+        // If the path names a virtual host, every entry goes into it, and no user or other host
+        // changes.
         if vhost.is_some()
             && let Some(sections) = file.as_object_mut()
         {

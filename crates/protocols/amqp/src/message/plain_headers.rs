@@ -1,6 +1,7 @@
 //! The record headers that are plain copies of a message's properties, for other protocols.
 //!
-//! A program that copies a record can change those headers, and leave the encoded properties as they were. The headers then count.
+//! A program that copies a record can change those headers, and leave the encoded properties as
+//! they were. The headers then count.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -12,13 +13,15 @@ use messages::{
 };
 use records::Record;
 
-/// The most headers of a message that are copied. The broker's own headers count against the limit too.
+/// The most headers of a message that are copied. The broker's own headers count against the limit
+/// too.
 const COPIED_HEADERS_MAX: usize = HEADERS_MAX / 2;
 
 /// The name and the value of a record header.
 pub(super) type Header<'a> = (Cow<'a, str>, Cow<'a, [u8]>);
 
-/// Returns the record headers that copy these AMQP properties in plain form for other protocols, in the order in which a record has them.
+/// Returns the record headers that copy these AMQP properties in plain form for other protocols, in
+/// the order in which a record has them.
 pub(super) fn plain_copies<'a>(
     properties: &Properties<'a>,
 ) -> impl Iterator<Item = Header<'a>> + use<'a> {
@@ -35,7 +38,8 @@ pub(super) fn plain_copies<'a>(
     standard_headers.chain(user_headers.take(COPIED_HEADERS_MAX))
 }
 
-/// Returns the AMQP properties that have a header of their own in a record, each with that header's name.
+/// Returns the AMQP properties that have a header of their own in a record, each with that header's
+/// name.
 fn standard_properties<'a>(properties: &Properties<'a>) -> [(&'static str, Option<&'a [u8]>); 4] {
     [
         (CONTENT_TYPE, properties.content_type),
@@ -45,7 +49,8 @@ fn standard_properties<'a>(properties: &Properties<'a>) -> [(&'static str, Optio
     ]
 }
 
-/// Returns the name of the record header that copies an AMQP header. A name that the broker uses itself gets a prefix.
+/// Returns the name of the record header that copies an AMQP header. A name that the broker uses
+/// itself gets a prefix.
 fn record_header_name(name: &str) -> Cow<'_, str> {
     if is_reserved_header(name) || name == MESSAGE_ID {
         format!("{AMQP_ESCAPE_PREFIX}{name}").into()
@@ -85,7 +90,9 @@ fn copies_in_record<'a>(
     text_headers.filter(|(name, _)| is_copy_header(name))
 }
 
-/// Applies to a message's `stored` AMQP properties the changes that a program has made to their plain copies in the record's headers. `derived` are the properties that the headers alone would give. Returns the encoded result, or `None` if nothing has changed.
+/// Applies to a message's `stored` AMQP properties the changes that a program has made to their
+/// plain copies in the record's headers. `derived` are the properties that the headers alone would
+/// give. Returns the encoded result, or `None` if nothing has changed.
 pub(super) fn apply_edited_copies(
     record: &Record<'_>,
     stored: &Properties<'_>,
@@ -140,7 +147,8 @@ pub(super) fn apply_edited_copies(
     Some(properties.encode())
 }
 
-/// Whether every release has written this header as a copy of a property. Records of 1.0.0 lack the others, so their absence is no change.
+/// Whether every release has written this header as a copy of a property. Records of 1.0.0 lack the
+/// others, so their absence is no change.
 fn was_always_copied(name: &str) -> bool {
     let extends = |standard: &&str| name.len() > standard.len() && name.starts_with(standard);
     !name.starts_with(AMQP_ESCAPE_PREFIX)

@@ -28,7 +28,8 @@ impl AmqpAgent {
         is_other_protocol_topic(self.gateway(), topic)
     }
 
-    /// Whether an ACL with a regular expression (a RabbitMQ permission) allows an action on a queue or an exchange.
+    /// Whether an ACL with a regular expression (a RabbitMQ permission) allows an action on a queue
+    /// or an exchange.
     pub(crate) fn is_allowed_by_pattern(&self, action: Action, target: &AclTarget<'_>) -> bool {
         self.amqp_permissions()
             .allowing_pattern_acl(action, target)
@@ -41,7 +42,9 @@ impl AmqpAgent {
         self.amqp_permissions().can_access_vhost(vhost)
     }
 
-    /// Fails if a policy would forward messages, as dead letters or through an alternate exchange, to an exchange or a queue that the caller may not write. Only targets with a deny ACL, or with records of another protocol, need an explicit permission.
+    /// Fails if a policy would forward messages, as dead letters or through an alternate exchange,
+    /// to an exchange or a queue that the caller may not write. Only targets with a deny ACL, or
+    /// with records of another protocol, need an explicit permission.
     pub(crate) fn require_policy_targets(&self, policy: &Policy) -> Result<()> {
         let vhost = &*policy.name.host;
         let image = self.gateway().image();
@@ -94,7 +97,8 @@ impl AmqpAgent {
             .try_for_each(|resource| self.require(Action::Write, Resource::topic(resource)))
     }
 
-    /// Whether an ACL on the resource, or one with a pattern, allows an action on a queue or an exchange.
+    /// Whether an ACL on the resource, or one with a pattern, allows an action on a queue or an
+    /// exchange.
     pub(crate) fn is_allowed_on(&self, action: Action, target: &AclTarget<'_>) -> bool {
         let by_acls = || {
             self.amqp_permissions()
@@ -107,7 +111,9 @@ impl AmqpAgent {
 }
 
 impl VhostConnection {
-    /// Fails with RabbitMQ's error text unless the client may perform an action on the queue or the exchange `name`. `kind` says which of the two it is, and `acl_target` gives its names in ACLs.
+    /// Fails with RabbitMQ's error text unless the client may perform an action on the queue or the
+    /// exchange `name`. `kind` says which of the two it is, and `acl_target` gives its names in
+    /// ACLs.
     fn require_permission<'a>(
         &self,
         action: Action,
@@ -151,7 +157,8 @@ impl VhostConnection {
         )))
     }
 
-    /// Whether `name` is an exclusive queue of this connection with a name that the broker has generated. Such a queue needs no ACL.
+    /// Whether `name` is an exclusive queue of this connection with a name that the broker has
+    /// generated. Such a queue needs no ACL.
     fn owns_generated_queue(&self, name: &str) -> bool {
         name.starts_with(GENERATED_NAME_PREFIX) && {
             let image = self.agent().gateway().image();
@@ -174,7 +181,9 @@ impl VhostConnection {
                 .is_some()
     }
 
-    /// Fails unless the client has a permission on the queue with this name. Its own server-named exclusive queue needs none, unless it has dead letters from a queue that the client may not read.
+    /// Fails unless the client has a permission on the queue with this name. Its own server-named
+    /// exclusive queue needs none, unless it has dead letters from a queue that the client may not
+    /// read.
     pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
         if self.owns_generated_queue(name)
             && !(action == Action::Read && self.has_dead_letters_from_denied_queue(name))
@@ -204,8 +213,9 @@ impl VhostConnection {
         self.require_permission(action, "exchange", name, AclTarget::exchange)
     }
 
-    /// Fails unless the client may have the broker pass messages on to an exchange, as dead letters or as to an alternate exchange. The
-    /// default exchange leads to every queue, so a wide ACL must not open it to a user who may not write one of them.
+    /// Fails unless the client may have the broker pass messages on to an exchange, as dead letters
+    /// or as to an alternate exchange. The default exchange leads to every queue, so a wide ACL
+    /// must not open it to a user who may not write one of them.
     pub(super) fn require_forwarding_acls(&self, exchange: &str) -> Result<()> {
         self.require_on_exchange(Action::Write, exchange)?;
         let agent = self.agent();
@@ -235,7 +245,8 @@ impl VhostConnection {
         Ok(())
     }
 
-    /// Fails if a deny ACL for purges covers this queue. Otherwise reading includes purging, as in RabbitMQ.
+    /// Fails if a deny ACL for purges covers this queue. Otherwise reading includes purging, as in
+    /// RabbitMQ.
     pub(super) fn require_purge_permission(&self, name: &str) -> Result<()> {
         let topic = queue_topic_name(self.vhost(), name);
         let Some(acl) = self.agent().amqp_permissions().purge_deny_acl(&topic) else {
@@ -257,8 +268,8 @@ impl VhostConnection {
         )))
     }
 
-    /// Whether a new queue would take a name that its user may not take as a topic. Other
-    /// protocols must then stay out of its topic: their clients may mean another topic of that name.
+    /// Whether a new queue would take a name that its user may not take as a topic. Other protocols
+    /// must then stay out of its topic: their clients may mean another topic of that name.
     pub(super) fn needs_amqp_only_topic(&self, queue: &str) -> bool {
         let topic = queue_topic_name(self.vhost(), queue);
         let is_ordinary_name = topic == queue && !queue.starts_with(GENERATED_NAME_PREFIX);

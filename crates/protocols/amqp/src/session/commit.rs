@@ -1,9 +1,12 @@
-//! Commits a transaction of AMQP or STOMP: its messages reach all their queues or none, and then its settlements count.
+//! Commits a transaction of AMQP or STOMP: its messages reach all their queues or none, and then
+//! its settlements count.
 //!
-//! A commit first routes all messages and checks all limits. One batch for one partition is atomic by itself. Anything more goes
-//! into a transaction of the log. If that is aborted through no fault of its messages, the commit makes a new attempt.
+//! A commit first routes all messages and checks all limits. One batch for one partition is atomic
+//! by itself. Anything more goes into a transaction of the log. If that is aborted through no fault
+//! of its messages, the commit makes a new attempt.
 //!
-//! Settlements are stored by the queue engine, after the outcome. So a crash in between repeats deliveries, and loses nothing.
+//! Settlements are stored by the queue engine, after the outcome. So a crash in between repeats
+//! deliveries, and loses nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +50,8 @@ const REPLY_BACKOFF: Duration = Duration::from_millis(20);
 /// The backoff while the node of a requester does not respond.
 const CANCEL_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The messages of a transaction that is about to commit. Dropping it before [`TransactionCommit::finish`] rolls them back.
+/// The messages of a transaction that is about to commit. Dropping it before
+/// [`TransactionCommit::finish`] rolls them back.
 pub struct TransactionCommit {
     connection: VhostConnection,
     write_flow: WriteFlow,
@@ -105,7 +109,8 @@ fn unknown_outcome_error(cause: &Error) -> Error {
     ))
 }
 
-/// The error of a commit that has certainly failed. Unless a queue has rejected it, the client should try another node.
+/// The error of a commit that has certainly failed. Unless a queue has rejected it, the client
+/// should try another node.
 fn rollback_error(cause: &Error) -> Error {
     let kind = if MissCause::is_permanent_rejection(cause) {
         cause.kind
@@ -119,7 +124,8 @@ fn rollback_error(cause: &Error) -> Error {
 }
 
 impl TransactionCommit {
-    /// Begins the commit of an AMQP or STOMP transaction, whose messages the reservation `memory` covers. The publisher has to be idle, so that the order of messages holds.
+    /// Begins the commit of an AMQP or STOMP transaction, whose messages the reservation `memory`
+    /// covers. The publisher has to be idle, so that the order of messages holds.
     #[must_use]
     pub fn new(publisher: &Publisher, mut memory: TransactionMemory) -> TransactionCommit {
         memory.begin_commit();
@@ -136,14 +142,16 @@ impl TransactionCommit {
         }
     }
 
-    /// Like [`TransactionCommit::add`], for a message that must not be dropped with a queue that is deleted meanwhile.
+    /// Like [`TransactionCommit::add`], for a message that must not be dropped with a queue that is
+    /// deleted meanwhile.
     pub async fn add_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
         let is_routed = self.add(message).await?;
         self.has_mandatory |= is_routed;
         Ok(is_routed)
     }
 
-    /// Routes a message of the transaction, and adds it to the commit without storing it yet. Returns whether a queue will get it.
+    /// Routes a message of the transaction, and adds it to the commit without storing it yet.
+    /// Returns whether a queue will get it.
     pub async fn add(&mut self, message: &Message<'_>) -> Result<bool> {
         if self
             .batches
@@ -174,10 +182,11 @@ impl TransactionCommit {
         Ok(is_routed)
     }
 
-    /// Stores the transaction's messages in all their queues or in none, and then its settlements. Returns the memory reservation, for a caller that still holds some of the messages.
+    /// Stores the transaction's messages in all their queues or in none, and then its settlements.
+    /// Returns the memory reservation, for a caller that still holds some of the messages.
     ///
-    /// After [`Kind::TimedOut`], the outcome is unknown, and the client must not be told of a rollback. After any other error,
-    /// no queue delivers a message and nothing is settled.
+    /// After [`Kind::TimedOut`], the outcome is unknown, and the client must not be told of a
+    /// rollback. After any other error, no queue delivers a message and nothing is settled.
     pub async fn finish(
         self,
         receiver: &mut Receiver,
@@ -275,7 +284,8 @@ impl TransactionCommit {
         DropReason::Unroutable
             .record_drops(unroutable_count, DropDetails::detail("in a transaction"));
 
-        // A program may look into a queue as soon as it has the response, so that waits for the transaction markers.
+        // A program may look into a queue as soon as it has the response, so that waits for the
+        // transaction markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
         let settling = async {
             for (batch_records, replies) in records.iter().zip(replies) {
@@ -304,7 +314,9 @@ impl TransactionCommit {
     }
 }
 
-/// Sends the RabbitMQ direct replies of a committed transaction, and retries while the requester's buffer is full. Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may have missed one is cancelled.
+/// Sends the RabbitMQ direct replies of a committed transaction, and retries while the requester's
+/// buffer is full. Direct replies are not stored, so they follow the outcome and cannot change it.
+/// A requester that may have missed one is cancelled.
 async fn send_replies_or_cancel(
     queue_manager: &Arc<QueueManager>,
     address: ReplyAddress,
@@ -334,7 +346,9 @@ async fn send_replies_or_cancel(
         .spawn(cancel_requester(queue_manager.clone(), address));
 }
 
-/// Tells the node of a direct-reply consumer that the consumer has missed replies, which cancels it. An empty list of replies says that. This retries until that node responds. A node that the cluster has fenced closes its connections by itself.
+/// Tells the node of a direct-reply consumer that the consumer has missed replies, which cancels
+/// it. An empty list of replies says that. This retries until that node responds. A node that the
+/// cluster has fenced closes its connections by itself.
 async fn cancel_requester(queue_manager: Arc<QueueManager>, address: ReplyAddress) {
     let empty = Bytes::new();
     while queue_manager.node().image().is_alive(address.node)
@@ -356,7 +370,8 @@ impl PartitionRecords<'_> {
 }
 
 impl<'a> TargetPartition<'a> {
-    /// A target without records yet. `None` if the queue is deleted, in which case its messages are dropped.
+    /// A target without records yet. `None` if the queue is deleted, in which case its messages are
+    /// dropped.
     fn new(
         queue_manager: &QueueManager,
         queue: Arc<Queue>,
@@ -392,7 +407,9 @@ impl<'a> TargetPartition<'a> {
         self.batches.iter().map(bytes_of).sum()
     }
 
-    /// Splits the partition's records into batches that its topic accepts, and calls `append` for each in order. `append` gets the encoded batch with whether it has delayed records, and its producer sequence number.
+    /// Splits the partition's records into batches that its topic accepts, and calls `append` for
+    /// each in order. `append` gets the encoded batch with whether it has delayed records, and its
+    /// producer sequence number.
     async fn append_batches<F: Future<Output = Result<()>>>(
         &self,
         append: impl Fn((Bytes, bool), i32) -> F,
@@ -438,7 +455,8 @@ impl<'a> CommitPlan<'a> {
         target_exists(&self.queue_manager.node().image(), queue)
     }
 
-    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile, unless a message is mandatory.
+    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile, unless a
+    /// message is mandatory.
     fn ignore_if_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
         outcome.or_else(|error| {
             if self.has_mandatory || self.queue_exists(queue) {
@@ -457,7 +475,8 @@ impl<'a> CommitPlan<'a> {
             .await
     }
 
-    /// Checks the limits of all target queues, so that a commit that one of them rejects writes nothing.
+    /// Checks the limits of all target queues, so that a commit that one of them rejects writes
+    /// nothing.
     async fn check_queue_limits(&self) -> Result<()> {
         let targets_by_queue = self
             .targets
@@ -471,7 +490,8 @@ impl<'a> CommitPlan<'a> {
         self.run_concurrently(work).await
     }
 
-    /// Checks the size and length limits of one queue, reserves capacity there, and prepares its topic for delayed messages. `targets` are the queue's partitions.
+    /// Checks the size and length limits of one queue, reserves capacity there, and prepares its
+    /// topic for delayed messages. `targets` are the queue's partitions.
     async fn prepare_queue(&self, targets: &[TargetPartition<'a>]) -> Result<()> {
         let TargetPartition {
             queue,
@@ -516,8 +536,9 @@ impl<'a> CommitPlan<'a> {
         Ok(())
     }
 
-    /// Snapshots the recovery state of all target partitions, so that a later loss of their records can be detected. The partitions of the
-    /// transaction coordinators are included, because a transaction whose outcome is lost gets aborted.
+    /// Snapshots the recovery state of all target partitions, so that a later loss of their records
+    /// can be detected. The partitions of the transaction coordinators are included, because a
+    /// transaction whose outcome is lost gets aborted.
     fn snapshot_recovery_state(&self) -> Vec<RecoveryCheck> {
         let node = self.queue_manager.node();
         let targets = self.targets.iter();
@@ -534,7 +555,8 @@ impl<'a> CommitPlan<'a> {
         checks
     }
 
-    /// Appends the commit's messages to all target partitions. A single batch is atomic by itself, and anything more goes into a Kafka transaction.
+    /// Appends the commit's messages to all target partitions. A single batch is atomic by itself,
+    /// and anything more goes into a Kafka transaction.
     async fn store(&self) -> Result<StoredCommit<'a>> {
         let target = match &self.targets[..] {
             [] => return Ok(StoredCommit::default()),
@@ -575,13 +597,15 @@ impl<'a> CommitPlan<'a> {
         })
     }
 
-    /// Appends the commit's messages in a Kafka transaction. Retries if that is aborted through no fault of the messages, as after a failover.
+    /// Appends the commit's messages in a Kafka transaction. Retries if that is aborted through no
+    /// fault of the messages, as after a failover.
     async fn store_in_transaction(&self) -> Result<StoredCommit<'a>> {
         let transactor = &self.queue_manager.transactor;
         let mut attempt = 0;
         let timeout = self.attempt_timeout();
         loop {
-            // An open transaction holds up the consumers of all its queues, so any wait for a partition comes before it.
+            // An open transaction holds up the consumers of all its queues, so any wait for a
+            // partition comes before it.
             self.wait_until_writable(attempt)
                 .await
                 .map_err(|error| rollback_error(&error))?;
@@ -597,7 +621,8 @@ impl<'a> CommitPlan<'a> {
                 Err(error) => return Err(rollback_error(&error)),
                 Ok(transaction) => {
                     let append_result = self.append_all(&transaction).await;
-                    // The coordinator rejects the commit after a recovery that comes before its decision.
+                    // The coordinator rejects the commit after a recovery that comes before its
+                    // decision.
                     let recovery_checks = self.snapshot_recovery_state();
                     if append_result.is_ok()
                         && transaction
@@ -625,7 +650,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// Returns the timeout for one attempt of the Kafka transaction. It grows with the bytes and the partitions.
+    /// Returns the timeout for one attempt of the Kafka transaction. It grows with the bytes and
+    /// the partitions.
     fn attempt_timeout(&self) -> Duration {
         let bytes: usize = self.targets.iter().map(TargetPartition::record_bytes).sum();
         let seconds =
@@ -633,7 +659,8 @@ impl<'a> CommitPlan<'a> {
         COMMIT_TIMEOUT + Duration::from_secs(seconds as u64)
     }
 
-    /// Waits until the target partitions accept writes. The first `attempt` waits only for those on a disk that is full or has failed, and a retry for all.
+    /// Waits until the target partitions accept writes. The first `attempt` waits only for those on
+    /// a disk that is full or has failed, and a retry for all.
     async fn wait_until_writable(&self, attempt: u32) -> Result<()> {
         let mut work = Vec::new();
         for target in &self.targets {

@@ -40,8 +40,8 @@ struct ConnectionState {
     has_exclusive_queues: AtomicBool,
     /// The checksum of the name that the client has last published to.
     last_target_checksum: AtomicU32,
-    /// The connection serves an operator's request. An operator may look at the exclusive queues of others, and with permission to alter
-    /// the cluster may change them.
+    /// The connection serves an operator's request. An operator may look at the exclusive queues of
+    /// others, and with permission to alter the cluster may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
     write_flow: WriteFlow,
@@ -130,7 +130,8 @@ pub struct NewExchange<'a> {
 }
 
 impl AmqpAgent {
-    /// Opens a client's connection to a virtual host. A user without access gets the same kind of error as for a missing virtual host.
+    /// Opens a client's connection to a virtual host. A user without access gets the same kind of
+    /// error as for a missing virtual host.
     pub fn connect(self, vhost: &str) -> Result<VhostConnection> {
         let user = self.caller().name();
         Kind::NotFound.ensure(
@@ -141,7 +142,8 @@ impl AmqpAgent {
             .inspect(|connection| broker::activity::record_vhost(connection.vhost()))
     }
 
-    /// Registers a connection to a virtual host, without checking that the user may enter it. The connection gets an `owner` id, which its exclusive queues carry.
+    /// Registers a connection to a virtual host, without checking that the user may enter it. The
+    /// connection gets an `owner` id, which its exclusive queues carry.
     pub(crate) fn connect_as(self, vhost: &str, kind: ConnectionKind) -> Result<VhostConnection> {
         let evictions = self.queue_manager.evictions.subscribe();
         self.require_node_available()?;
@@ -179,7 +181,8 @@ impl AmqpAgent {
     }
 }
 
-/// Unregisters the connection. The node's maintenance then deletes any exclusive queues that are left.
+/// Unregisters the connection. The node's maintenance then deletes any exclusive queues that are
+/// left.
 impl Drop for ConnectionState {
     fn drop(&mut self) {
         self.agent
@@ -203,7 +206,8 @@ impl VhostConnection {
         &self.0.client.vhost
     }
 
-    /// The name of the connection's user. On a broker without authentication, that is the name that the client has given.
+    /// The name of the connection's user. On a broker without authentication, that is the name that
+    /// the client has given.
     pub(crate) fn user(&self) -> &str {
         self.0
             .client
@@ -220,7 +224,8 @@ impl VhostConnection {
         &self.0.traffic
     }
 
-    /// Marks the handshake as complete, so that the connection is listed and counts against limits. Fails if its virtual host or its user now has too many connections in the cluster.
+    /// Marks the handshake as complete, so that the connection is listed and counts against limits.
+    /// Fails if its virtual host or its user now has too many connections in the cluster.
     pub(crate) async fn complete_handshake(&self, handshake: HandshakeInfo) -> Result<()> {
         let vhost = self.vhost();
         let user = &self.0.client.handshake.get_or_init(|| handshake).user;
@@ -248,7 +253,8 @@ impl VhostConnection {
         Err(Kind::Denied.error(reason))
     }
 
-    /// The parent of the write flows of all its publishers. It tells whether any of them waits for disk space.
+    /// The parent of the write flows of all its publishers. It tells whether any of them waits for
+    /// disk space.
     #[must_use]
     pub fn write_flow(&self) -> &WriteFlow {
         &self.0.write_flow
@@ -270,7 +276,9 @@ impl VhostConnection {
             .map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
-    /// Records for the list of connections which exchange the client publishes to, or which queue behind the default exchange. A checksum avoids doing that again for every message to the same target.
+    /// Records for the list of connections which exchange the client publishes to, or which queue
+    /// behind the default exchange. A checksum avoids doing that again for every message to the
+    /// same target.
     pub(crate) fn record_publish_target(&self, exchange: &str, key: &str) {
         let (name, resource_name): (_, fn(&str, &str) -> String) = match exchange {
             "" => (key, queue_topic_name),
@@ -303,7 +311,8 @@ impl VhostConnection {
         }
     }
 
-    /// Returns a future that ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
+    /// Returns a future that ends when the node or an operator wants the connection closed. Only
+    /// the task of the connection may call this.
     pub fn until_forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
         let evicted = self.until_evicted();
         let close_requested = broker::activity::close_requested();
@@ -319,7 +328,9 @@ impl VhostConnection {
         }
     }
 
-    /// Runs the last `work` of a closing connection. `None` if it exceeds `timeout`, which restarts while an append waits for disk space. During such a wait the connection's exclusive queues are deleted at once, instead of after `work`.
+    /// Runs the last `work` of a closing connection. `None` if it exceeds `timeout`, which restarts
+    /// while an append waits for disk space. During such a wait the connection's exclusive queues
+    /// are deleted at once, instead of after `work`.
     pub async fn run_final_work<T>(
         &self,
         timeout: Duration,
@@ -363,7 +374,9 @@ impl VhostConnection {
             .is_some()
     }
 
-    /// Looks up a queue, and checks that the client may perform `action` on it. Another connection's exclusive queue is locked, except that an operator may describe it, and an administrator may change it.
+    /// Looks up a queue, and checks that the client may perform `action` on it. Another
+    /// connection's exclusive queue is locked, except that an operator may describe it, and an
+    /// administrator may change it.
     pub fn authorized_queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
         let queue = self
@@ -406,7 +419,8 @@ impl VhostConnection {
             .ok_or_else(|| TopologyError::not_found("exchange", &self.qualified_name(name)))?)
     }
 
-    /// Applies a change of the topology within the user's limits, and audits it as `operation`. Returns whether anything has changed.
+    /// Applies a change of the topology within the user's limits, and audits it as `operation`.
+    /// Returns whether anything has changed.
     async fn change_topology(
         &self,
         operation: &str,
@@ -418,7 +432,9 @@ impl VhostConnection {
             .await
     }
 
-    /// Applies a change of the topology within the user's limits, unless `image` has it already. A real change is charged to the mutation quota, and audited as `operation` on `name`. Returns whether anything has changed.
+    /// Applies a change of the topology within the user's limits, unless `image` has it already. A
+    /// real change is charged to the mutation quota, and audited as `operation` on `name`. Returns
+    /// whether anything has changed.
     async fn change_topology_from(
         &self,
         image: &Image,
@@ -441,7 +457,8 @@ impl VhostConnection {
             .audit(operation, &self.qualified_name(name).to_string(), outcome)
     }
 
-    /// Declares a queue for the client, with a generated name if it gives none. Returns the queue, and whether it is new.
+    /// Declares a queue for the client, with a generated name if it gives none. Returns the queue,
+    /// and whether it is new.
     pub async fn declare_queue(&self, new_queue: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
         let gateway = self.agent().gateway();
         let mut name = new_queue.name.to_owned();
@@ -463,7 +480,8 @@ impl VhostConnection {
             None => false,
         };
 
-        // An existing queue needs fewer permissions. With a later image, the request could create it after a deletion.
+        // An existing queue needs fewer permissions. With a later image, the request could create
+        // it after a deletion.
         let image = gateway.image();
         let exists = image.topology().queue(self.vhost(), &name).is_some();
         Kind::Denied.ensure(
@@ -490,7 +508,8 @@ impl VhostConnection {
                 ..
             } = QueueArguments::read(&declaration)?
         {
-            // Dead letters are a way to read the queue. A server-named exclusive queue needs no ACL for that.
+            // Dead letters are a way to read the queue. A server-named exclusive queue needs no ACL
+            // for that.
             if !(new_queue.name.is_empty() && new_queue.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;
             }
@@ -525,13 +544,15 @@ impl VhostConnection {
         let queue = self.authorized_queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
-        // An auto-delete queue that has outlasted its consumers now waits for its next one, like a new queue. Otherwise it would be deleted with the messages that this client sends now.
+        // An auto-delete queue that has outlasted its consumers now waits for its next one, like a
+        // new queue. Otherwise it would be deleted with the messages that this client sends now.
         if is_abandoned {
             let forget_consumer = TopologyRequest::ClearConsumed(queue.topic, queue.id);
             Box::pin(self.queue_manager().change_topology(forget_consumer)).await?;
         }
 
-        // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring. So it is started before the first message.
+        // A dispatcher takes each message that is older than itself for a possible dead letter,
+        // which keeps the queue from expiring. So it is started before the first message.
         if is_new && queue.arguments.is_at_least_once() {
             env::clock::timeout(
                 QUEUE_OPEN_TIMEOUT,
@@ -542,7 +563,8 @@ impl VhostConnection {
         Ok((queue, is_new))
     }
 
-    /// Whether an auto-delete queue that a client is declaring has outlasted its last consumer. If the queue is being deleted, this waits for the deletion, and returns false.
+    /// Whether an auto-delete queue that a client is declaring has outlasted its last consumer. If
+    /// the queue is being deleted, this waits for the deletion, and returns false.
     async fn has_outlasted_consumers(&self, queue: &Queue) -> Result<bool> {
         let may_be_abandoned = queue.was_consumed && !self.0.is_operator;
         // A queue with a dead-letter exchange may be in a slow deletion, which the count waits for.
@@ -557,18 +579,21 @@ impl VhostConnection {
         }
     }
 
-    /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.
+    /// Checks that the client may send dead letters to an exchange, with this routing key or with
+    /// their own.
     fn require_dead_letter_route(&self, exchange: &str, key: Option<&str>) -> Result<()> {
         self.agent()
             .require_forwarding_key(self.user(), &self.qualified_name(exchange), key)?;
         match key {
             Some(queue) if exchange.is_empty() => self.require_publish_to_queue(queue),
-            // Without a key of their own, dead letters can reach any queue through the default exchange.
+            // Without a key of their own, dead letters can reach any queue through the default
+            // exchange.
             _ => self.require_forwarding_acls(exchange),
         }
     }
 
-    /// Counts the messages and the consumers of a queue. That restarts its `x-expires` timer, unless an operator asks.
+    /// Counts the messages and the consumers of a queue. That restarts its `x-expires` timer,
+    /// unless an operator asks.
     pub async fn count_messages(&self, queue: &Queue) -> Result<Depth> {
         self.queue_manager()
             .sum_depth(
@@ -600,7 +625,8 @@ impl VhostConnection {
             .audit("PurgeQueue", &queue.declaration.name.to_string(), outcome)
     }
 
-    /// Deletes a queue, if it exists, with the flags of AMQP's `queue.delete`. Returns how many ready messages it had.
+    /// Deletes a queue, if it exists, with the flags of AMQP's `queue.delete`. Returns how many
+    /// ready messages it had.
     pub async fn delete_queue(&self, name: &str, if_unused: bool, if_empty: bool) -> Result<i64> {
         self.delete_queue_with(
             name,
@@ -612,9 +638,11 @@ impl VhostConnection {
         .await
     }
 
-    /// Deletes a queue, if it exists, after storing its pending dead letters. Returns how many ready messages it had.
+    /// Deletes a queue, if it exists, after storing its pending dead letters. Returns how many
+    /// ready messages it had.
     ///
-    /// With `conditions`, the queue is sealed against messages and consumers between the final check and the deletion.
+    /// With `conditions`, the queue is sealed against messages and consumers between the final
+    /// check and the deletion.
     pub async fn delete_queue_with(&self, name: &str, conditions: DeleteConditions) -> Result<i64> {
         let DeleteConditions {
             if_unused,
@@ -636,7 +664,8 @@ impl VhostConnection {
             )
         };
 
-        // This first check avoids sealing a queue that is in use. Without conditions, a deletion needs no leader.
+        // This first check avoids sealing a queue that is in use. Without conditions, a deletion
+        // needs no leader.
         let is_conditional = if_unused || if_empty;
         let has_leaders = self
             .queue_manager()
@@ -656,7 +685,8 @@ impl VhostConnection {
         };
         check(&depth)?;
         if queue.arguments.dead_letter_exchange.is_some() {
-            // A partition without a leader has no pending dead letters, because those are only in the leader's memory.
+            // A partition without a leader has no pending dead letters, because those are only in
+            // the leader's memory.
             let partitions_with_leader = self
                 .queue_manager()
                 .partition_indexes(&queue)
@@ -697,7 +727,8 @@ impl VhostConnection {
         })
     }
 
-    /// Deletes a queue that the broker has declared for a subscription of this client. If the queue is exclusive to this connection, that needs no permission.
+    /// Deletes a queue that the broker has declared for a subscription of this client. If the queue
+    /// is exclusive to this connection, that needs no permission.
     pub async fn delete_subscription_queue(&self, queue: &Queue) -> Result<()> {
         if queue.declaration.owner == Some(self.0.owner) {
             Box::pin(self.queue_manager().flush_dead_letters(queue)).await?;
@@ -736,7 +767,8 @@ impl VhostConnection {
             policy: None,
         };
 
-        // An alternate exchange gets this exchange's unroutable messages, which needs the permissions of a binding.
+        // An alternate exchange gets this exchange's unroutable messages, which needs the
+        // permissions of a binding.
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
             self.require_forwarding_acls(alternate)?;
@@ -769,7 +801,8 @@ impl VhostConnection {
         .map(drop)
     }
 
-    /// Adds or removes the binding from the exchange `source` to `target` with a binding `key`, if the client may read the source and write the target. Returns whether anything has changed.
+    /// Adds or removes the binding from the exchange `source` to `target` with a binding `key`, if
+    /// the client may read the source and write the target. Returns whether anything has changed.
     pub async fn set_binding(
         &self,
         source: &str,
@@ -779,7 +812,8 @@ impl VhostConnection {
         change: BindingChange,
     ) -> Result<bool> {
         match &target {
-            // Only the permission and the lock matter here; the topology deals with a missing queue.
+            // Only the permission and the lock matter here; the topology deals with a missing
+            // queue.
             Target::Queue(name) => self
                 .authorized_queue(name, Action::Write)
                 .map(drop)

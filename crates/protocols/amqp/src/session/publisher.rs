@@ -1,6 +1,7 @@
 //! Routes the messages of one channel, and stores them in their order.
 //!
-//! One [`PublishBatch`] is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
+//! One [`PublishBatch`] is in flight at a time, and the next collects what arrives meanwhile. So
+//! the order holds through a failover.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -124,13 +125,15 @@ impl Publisher {
         self.reported_sequence == self.last_sequence
     }
 
-    /// Whether the publisher's messages wait for free disk space. Nothing that can free some should wait for them.
+    /// Whether the publisher's messages wait for free disk space. Nothing that can free some should
+    /// wait for them.
     #[must_use]
     pub fn is_waiting_for_disk(&self) -> bool {
         self.write_flow.is_blocked()
     }
 
-    /// Routes a message, and queues it for [`Publisher::poll`] to store. Returns whether any queue gets it. A message that fails gets no sequence number.
+    /// Routes a message, and queues it for [`Publisher::poll`] to store. Returns whether any queue
+    /// gets it. A message that fails gets no sequence number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
         let waiting_batches = &mut self.waiting_batches;
         let write_flow = &self.write_flow;
@@ -160,7 +163,8 @@ impl Publisher {
         Ok(is_routed)
     }
 
-    /// Like [`Publisher::publish`]. The message is reported as rejected later if all its queues are deleted before they have it.
+    /// Like [`Publisher::publish`]. The message is reported as rejected later if all its queues are
+    /// deleted before they have it.
     pub fn publish_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
         let is_routed = self.publish(message)?;
         if is_routed {
@@ -181,7 +185,9 @@ impl Publisher {
         .map(drop)
     }
 
-    /// Stores the published messages, one batch at a time. Ready with the outcome of each batch: up to which sequence number messages are done, and which of them were rejected. Pending while there is nothing to report.
+    /// Stores the published messages, one batch at a time. Ready with the outcome of each batch: up
+    /// to which sequence number messages are done, and which of them were rejected. Pending while
+    /// there is nothing to report.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<PublishProgress> {
         if self.in_flight_batch.is_none()
             && let Some(WaitingBatch { batch, sequences }) = self.waiting_batches.pop_front()
@@ -237,7 +243,8 @@ impl Publisher {
             return Poll::Pending;
         }
 
-        // Unroutable messages are in no batch, so everything before the next waiting message is done.
+        // Unroutable messages are in no batch, so everything before the next waiting message is
+        // done.
         self.reported_sequence = self
             .waiting_batches
             .front()
@@ -256,7 +263,8 @@ impl Publisher {
     }
 }
 
-/// Returns the sequence numbers of the published messages whose queues were all deleted. `sequences` has that of each record in the stored batch.
+/// Returns the sequence numbers of the published messages whose queues were all deleted.
+/// `sequences` has that of each record in the stored batch.
 fn messages_without_queue(result: &StoreResult, sequences: &[u64]) -> impl Iterator<Item = u64> {
     let mut has_queue = std::collections::BTreeMap::<u64, bool>::new();
     for (record_index, queue_exists) in result.stored_copies() {
@@ -270,7 +278,8 @@ fn messages_without_queue(result: &StoreResult, sequences: &[u64]) -> impl Itera
         .map(|(sequence, _)| sequence)
 }
 
-/// Builds the record header that names the publisher of a delayed message. That user's deny ACLs are checked again when the message is due. `None` on a broker without authentication.
+/// Builds the record header that names the publisher of a delayed message. That user's deny ACLs
+/// are checked again when the message is due. `None` on a broker without authentication.
 fn author_header(
     connection: &VhostConnection,
     message: &Message<'_>,
@@ -293,9 +302,12 @@ fn author_header(
     ))
 }
 
-/// Validates and routes a client's message, and adds it to a publish batch with its target queues. Returns false if the message is unroutable.
+/// Validates and routes a client's message, and adds it to a publish batch with its target queues.
+/// Returns false if the message is unroutable.
 ///
-/// A message can take up to three records: a plain one, a delayed one, and a copy for MQTT subscribers. `batch_for` supplies the batch, given their number. It is not called for an unroutable message.
+/// A message can take up to three records: a plain one, a delayed one, and a copy for MQTT
+/// subscribers. `batch_for` supplies the batch, given their number. It is not called for an
+/// unroutable message.
 pub(crate) fn route_into_batch<'a>(
     connection: &VhostConnection,
     write_flow: &WriteFlow,
@@ -337,7 +349,8 @@ pub(crate) fn route_into_batch<'a>(
 
     let mqtt_target = mqtt_copy_target(connection, &image, message);
     connection.traffic().count_published(exchange, &queues);
-    // The address of a direct reply is a secret, so it must not show up in the activity of the connection.
+    // The address of a direct reply is a secret, so it must not show up in the activity of the
+    // connection.
     if reply_address.is_none() {
         connection.record_publish_target(message.exchange, message.key);
         if queues.is_empty() && mqtt_target.is_none() {
@@ -346,7 +359,8 @@ pub(crate) fn route_into_batch<'a>(
         }
     }
 
-    // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
+    // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need
+    // them.
     let keeps_routing_keys = |arguments: &QueueArguments| {
         arguments.dead_letter_exchange.is_some() && arguments.dead_letter_key.is_none()
     };
@@ -443,9 +457,11 @@ pub(crate) fn route_into_batch<'a>(
     Ok(true)
 }
 
-/// Finds where MQTT subscribers get a message that is published to `amq.topic`: the Kafka topic of its MQTT topic mapping, wrapped as a queue without a name, and the record key.
+/// Finds where MQTT subscribers get a message that is published to `amq.topic`: the Kafka topic of
+/// its MQTT topic mapping, wrapped as a queue without a name, and the record key.
 ///
-/// `None` for other exchanges, if an ACL denies the MQTT topic, or if the Kafka topic does not exist because nobody has subscribed yet.
+/// `None` for other exchanges, if an ACL denies the MQTT topic, or if the Kafka topic does not
+/// exist because nobody has subscribed yet.
 fn mqtt_copy_target(
     connection: &VhostConnection,
     image: &Image,
@@ -485,7 +501,8 @@ fn mqtt_copy_target(
     ))
 }
 
-/// Validates a message, and checks that the client may publish it. Returns its exchange and its routing keys.
+/// Validates a message, and checks that the client may publish it. Returns its exchange and its
+/// routing keys.
 fn validate_and_authorize<'a, 'b>(
     connection: &VhostConnection,
     image: &'b Image,
@@ -545,7 +562,8 @@ fn validate_and_authorize<'a, 'b>(
     )?;
     connection.require_publish_keys(image.topology(), exchange, &keys)?;
 
-    // The message must not reach a queue through bindings or dead letters if an ACL denies the publisher that.
+    // The message must not reach a queue through bindings or dead letters if an ACL denies the
+    // publisher that.
     if let Some(caller) = connection.agent().authenticated_caller() {
         let queue_manager = connection.queue_manager();
         let route_check = RouteAclCheck {
@@ -569,7 +587,8 @@ fn validate_and_authorize<'a, 'b>(
     expiration_ms(properties).map(|_| (&**exchange, keys))
 }
 
-/// Waits for the produce quota, stores a publish batch, and dead-letters the messages that full queues have rejected. Copies that a recovery may have discarded meanwhile count as missed.
+/// Waits for the produce quota, stores a publish batch, and dead-letters the messages that full
+/// queues have rejected. Copies that a recovery may have discarded meanwhile count as missed.
 async fn store_batch(
     connection: VhostConnection,
     publish_batch: PublishBatch,

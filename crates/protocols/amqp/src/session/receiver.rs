@@ -1,9 +1,10 @@
 //! The subscriptions of one channel, and the messages that its client has not settled.
 //!
-//! Each subscription has a task, which attaches a consumer to the dispatchers of its queue. Those tasks and the channel share one [`ChannelState`] behind a lock that is never held across a wait.
+//! Each subscription has a task, which attaches a consumer to the dispatchers of its queue. Those
+//! tasks and the channel share one [`ChannelState`] behind a lock that is never held across a wait.
 //!
-//! A message without an acknowledgement is done exactly when the socket has its last byte. So a receiver follows the output of
-//! its connection, also while it waits for something else.
+//! A message without an acknowledgement is done exactly when the socket has its last byte. So a
+//! receiver follows the output of its connection, also while it waits for something else.
 
 mod events;
 mod partition_tasks;
@@ -90,7 +91,8 @@ impl Receiver {
         Box::new(move || shared.lock().view())
     }
 
-    /// Waits until `probe` returns a value for the channel's state, or fails after a timeout. Meanwhile, deliveries without acknowledgements are settled as the socket takes them.
+    /// Waits until `probe` returns a value for the channel's state, or fails after a timeout.
+    /// Meanwhile, deliveries without acknowledgements are settled as the socket takes them.
     async fn wait_for<T>(
         &self,
         mut probe: impl FnMut(&mut ChannelState) -> Option<T> + Send,
@@ -105,7 +107,8 @@ impl Receiver {
             .ok_or_else(|| Kind::TimedOut.error("the leader of the queue does not answer"))
     }
 
-    /// Settles the no-ack deliveries that the socket has taken. If others remain, the task is woken when the socket takes more.
+    /// Settles the no-ack deliveries that the socket has taken. If others remain, the task is woken
+    /// when the socket takes more.
     fn settle_sent_deliveries(&self, state: &mut ChannelState, context: &Context<'_>) {
         if state.has_unsent() {
             state.settle_sent_deliveries(self.writer.send_progress());
@@ -115,7 +118,8 @@ impl Receiver {
         }
     }
 
-    /// Begins to consume the queue `name`, and waits until a consumer is attached to the leader of each partition. Returns the id of the subscription.
+    /// Begins to consume the queue `name`, and waits until a consumer is attached to the leader of
+    /// each partition. Returns the id of the subscription.
     pub async fn subscribe(
         &mut self,
         name: &str,
@@ -159,7 +163,8 @@ impl Receiver {
             self.shared.lock().stop_subscription(id);
             return Err(error);
         }
-        // The metadata records the first consumer, so that any later leader deletes the queue once it has none.
+        // The metadata records the first consumer, so that any later leader deletes the queue once
+        // it has none.
         if is_consumer && queue.declaration.is_auto_delete && queue.declaration.owner.is_none() {
             Box::pin(
                 queue_manager.change_topology(TopologyRequest::MarkConsumed(queue.topic, queue.id)),
@@ -187,7 +192,8 @@ impl Receiver {
         Ok(state.add(subscription))
     }
 
-    /// Begins to consume RabbitMQ's direct replies. Also returns the routing key for them, which has this node's id and a secret token.
+    /// Begins to consume RabbitMQ's direct replies. Also returns the routing key for them, which
+    /// has this node's id and a secret token.
     pub fn subscribe_to_replies(&mut self) -> Result<(SubscriptionId, String)> {
         let queue_manager = self.connection.queue_manager().clone();
         let token = u128::from_le_bytes(queue_manager.node().env.random.id());
@@ -206,7 +212,8 @@ impl Receiver {
         ))
     }
 
-    /// Ends a subscription, and waits until the dispatchers know. The client keeps the messages that it has, and gets those that are written.
+    /// Ends a subscription, and waits until the dispatchers know. The client keeps the messages
+    /// that it has, and gets those that are written.
     pub async fn cancel(&mut self, id: SubscriptionId) -> Result<()> {
         self.shared.lock().stop_subscription(id);
         self.flush().await
@@ -219,7 +226,8 @@ impl Receiver {
             .set_flow_control(id, flow_control, Phase::Active);
     }
 
-    /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`ReceiverEvent::Drained`] follows.
+    /// Sets the credit of a subscription, and lets it use that only for the messages that are ready
+    /// now. [`ReceiverEvent::Drained`] follows.
     pub fn drain(&mut self, id: SubscriptionId, flow_control: FlowControl) {
         self.shared
             .lock()
@@ -250,7 +258,8 @@ impl Receiver {
         }
     }
 
-    /// Handles `basic.get`: takes one message from the queue `name`, if there is one. Also returns how many wait after it. With `no_ack`, the message is settled once the socket has it.
+    /// Handles `basic.get`: takes one message from the queue `name`, if there is one. Also returns
+    /// how many wait after it. With `no_ack`, the message is settled once the socket has it.
     ///
     /// The subscriptions for the last few queues stay attached, so that the next call is fast.
     pub async fn get(&mut self, name: &str, no_ack: bool) -> Result<Option<(Delivery, i64)>> {
@@ -322,7 +331,8 @@ impl Receiver {
         result
     }
 
-    /// Returns the next delivery, or the end or the completed drain of a subscription. Callers poll only while their client can take more.
+    /// Returns the next delivery, or the end or the completed drain of a subscription. Callers poll
+    /// only while their client can take more.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<ReceiverEvent> {
         let mut state = self.shared.lock();
         let Some(event) = state.next_event(self.connection.queue_manager().now()) else {
@@ -333,7 +343,8 @@ impl Receiver {
         Poll::Ready(event)
     }
 
-    /// Records that the last frame of the last delivery is written. Callers do so before they write anything else.
+    /// Records that the last frame of the last delivery is written. Callers do so before they write
+    /// anything else.
     pub fn mark_delivery_written(&self) {
         self.shared.lock().mark_delivery_written(|| {
             self.writer
@@ -341,7 +352,8 @@ impl Receiver {
         });
     }
 
-    /// Gives up on a delivery whose last frame will not be written. It goes back to its queue, unless the client has to settle it.
+    /// Gives up on a delivery whose last frame will not be written. It goes back to its queue,
+    /// unless the client has to settle it.
     pub fn release_unwritten_delivery(&mut self) {
         self.shared.lock().release_unwritten_delivery();
     }
@@ -352,7 +364,9 @@ impl Receiver {
         self.shared.lock().has_buffered_browser_messages
     }
 
-    /// Does the work that goes on even if the client takes nothing: settles the no-ack deliveries that the socket has taken, and gives back the buffered messages of stalled consumers. Fails once a delivery has exceeded its acknowledgement timeout.
+    /// Does the work that goes on even if the client takes nothing: settles the no-ack deliveries
+    /// that the socket has taken, and gives back the buffered messages of stalled consumers. Fails
+    /// once a delivery has exceeded its acknowledgement timeout.
     pub fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<()> {
         let mut state = self.shared.lock();
         let gateway = self.connection.agent().gateway();
@@ -399,7 +413,8 @@ impl Receiver {
         self.shared.lock().unsettled_tags(id)
     }
 
-    /// Settles the messages with these delivery tags, of the subscription `only_subscription` or of all.
+    /// Settles the messages with these delivery tags, of the subscription `only_subscription` or of
+    /// all.
     pub fn settle(
         &mut self,
         tags: RangeInclusive<u64>,
@@ -409,7 +424,8 @@ impl Receiver {
         self.shared.lock().settle(tags, outcome, only_subscription);
     }
 
-    /// Fails if one of these settlements can no longer be stored, because its subscription has lost the queue's leader for good.
+    /// Fails if one of these settlements can no longer be stored, because its subscription has lost
+    /// the queue's leader for good.
     pub(crate) fn require_settleable(&self, settlements: &[Settlement]) -> Result<()> {
         let state = self.shared.lock();
         let is_lost = |settlement: &Settlement| {
@@ -422,7 +438,8 @@ impl Receiver {
         )
     }
 
-    /// Settles messages, and waits until the queues' leaders have stored that. Fails if a settlement was lost.
+    /// Settles messages, and waits until the queues' leaders have stored that. Fails if a
+    /// settlement was lost.
     pub(crate) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
         let lost_before = {
             // One lock puts the settlements and the sync into one update.
@@ -472,11 +489,15 @@ impl Receiver {
         self.shared.lock().last_tag
     }
 
-    /// Closes the channel's subscriptions: requeues all that is not settled, and waits until the progress is stored. Before that, it waits until the socket has taken the written no-ack messages, or the connection is cut.
+    /// Closes the channel's subscriptions: requeues all that is not settled, and waits until the
+    /// progress is stored. Before that, it waits until the socket has taken the written no-ack
+    /// messages, or the connection is cut.
     pub async fn close(&mut self) -> Result<()> {
-        // Messages of `basic.get` and of cancelled consumers go back first. The queue's next consumer takes over as soon as those of this channel have left, and would skip them.
+        // Messages of `basic.get` and of cancelled consumers go back first. The queue's next
+        // consumer takes over as soon as those of this channel have left, and would skip them.
         if self.shared.lock().requeue_ownerless_deliveries() {
-            // A queue without a leader must not hold up the others. The last wait reports a failure.
+            // A queue without a leader must not hold up the others. The last wait reports a
+            // failure.
             let _ = timeout(REQUEUE_TIMEOUT, self.flush()).await;
         }
 
@@ -499,7 +520,8 @@ impl Receiver {
 }
 
 impl Drop for Receiver {
-    /// Requeues all unsettled messages. No-ack deliveries that the socket has not taken go back too, and the connection is cut so that they are not sent as well.
+    /// Requeues all unsettled messages. No-ack deliveries that the socket has not taken go back
+    /// too, and the connection is cut so that they are not sent as well.
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.close();

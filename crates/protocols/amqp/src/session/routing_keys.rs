@@ -1,4 +1,5 @@
-//! Topic permissions: the routing keys that a user may use at a topic exchange. They only restrict what ACLs allow.
+//! Topic permissions: the routing keys that a user may use at a topic exchange. They only restrict
+//! what ACLs allow.
 
 use broker::topology::{Exchange, ExchangeType as ExchangeKind, Name, Topology};
 use gateway::{Error, Kind, Result};
@@ -7,7 +8,8 @@ use super::connection::VhostConnection;
 use crate::agent::AmqpAgent;
 
 impl AmqpAgent {
-    /// Logs that a RabbitMQ topic permission has denied a routing key, and returns the error for the client.
+    /// Logs that a RabbitMQ topic permission has denied a routing key, and returns the error for
+    /// the client.
     fn routing_key_denied(&self, user: &str, verb: &str, key: &str, exchange: &Name) -> Error {
         let resource = format!("topic '{key}' in exchange {exchange}");
         self.gateway()
@@ -18,7 +20,9 @@ impl AmqpAgent {
         ))
     }
 
-    /// Fails unless a user's RabbitMQ topic permission, if it has one, lets the broker forward messages to an exchange: as dead letters, through a binding, or as to an alternate exchange. Without a fixed `key`, those messages can have any routing key.
+    /// Fails unless a user's RabbitMQ topic permission, if it has one, lets the broker forward
+    /// messages to an exchange: as dead letters, through a binding, or as to an alternate exchange.
+    /// Without a fixed `key`, those messages can have any routing key.
     pub(crate) fn require_forwarding_key(
         &self,
         user: &str,
@@ -46,7 +50,8 @@ impl AmqpAgent {
 }
 
 impl VhostConnection {
-    /// Fails if the client's RabbitMQ topic permission forbids a routing key of a message, including those of `CC` and `BCC`. Such a permission applies only to topic exchanges.
+    /// Fails if the client's RabbitMQ topic permission forbids a routing key of a message,
+    /// including those of `CC` and `BCC`. Such a permission applies only to topic exchanges.
     pub(super) fn require_publish_keys(
         &self,
         topology: &Topology,
@@ -73,7 +78,8 @@ impl VhostConnection {
         }
     }
 
-    /// Fails if the client's RabbitMQ topic permission forbids binding to the exchange `source` with this key.
+    /// Fails if the client's RabbitMQ topic permission forbids binding to the exchange `source`
+    /// with this key.
     pub(super) fn require_binding_key(&self, source: &str, key: &str) -> Result<()> {
         let image = self.agent().gateway().image();
         let source = self.qualified_name(source);

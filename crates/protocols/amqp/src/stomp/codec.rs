@@ -34,7 +34,8 @@ pub struct Frame<'a> {
 /// Finds the ends of frames, and looks at no byte twice.
 #[derive(Debug, Default)]
 pub struct FrameSplitter {
-    /// How many bytes have been searched already without finding the end of the head, or of the body.
+    /// How many bytes have been searched already without finding the end of the head, or of the
+    /// body.
     searched_len: usize,
     /// The length of the head, and that of the body if a header gives it.
     lengths: Option<(usize, Option<usize>)>,
@@ -54,7 +55,8 @@ impl Version {
     }
 }
 
-/// Returns the length of a STOMP frame's head (its command and headers), including the empty line after it. `None` if that has not arrived. The search for the empty line starts at `from`.
+/// Returns the length of a STOMP frame's head (its command and headers), including the empty line
+/// after it. `None` if that has not arrived. The search for the empty line starts at `from`.
 fn head_len(bytes: &[u8], from: usize) -> Option<usize> {
     memchr::memchr_iter(b'\n', bytes.get(from..)?).find_map(|newline| {
         match bytes.get(from + newline + 1..)? {
@@ -73,7 +75,8 @@ fn head_lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
 }
 
 impl FrameSplitter {
-    /// Takes the next complete frame out of the input, if there is one. Line ends between frames are heartbeats, and are skipped.
+    /// Takes the next complete frame out of the input, if there is one. Line ends between frames
+    /// are heartbeats, and are skipped.
     pub fn next_frame(
         &mut self,
         input: &mut InputBuffer,
@@ -92,7 +95,9 @@ impl FrameSplitter {
         Ok(input.take(len))
     }
 
-    /// Returns the length of the STOMP frame that `bytes` begin with, or `None` if it is incomplete. The next call must then get the same bytes and more, because the search resumes where it has stopped. Fails as soon as the frame is malformed or too large.
+    /// Returns the length of the STOMP frame that `bytes` begin with, or `None` if it is
+    /// incomplete. The next call must then get the same bytes and more, because the search resumes
+    /// where it has stopped. Fails as soon as the frame is malformed or too large.
     pub fn frame_len(
         &mut self,
         bytes: &[u8],
@@ -198,7 +203,8 @@ fn unescape(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
 }
 
 impl<'a> Frame<'a> {
-    /// Parses a complete frame, as a [`FrameSplitter`] returns it. Of repeated headers, the first one counts.
+    /// Parses a complete frame, as a [`FrameSplitter`] returns it. Of repeated headers, the first
+    /// one counts.
     pub fn parse(bytes: &'a [u8], version: Version) -> Result<Frame<'a>, Error> {
         let (head, rest) = head_len(bytes, 0)
             .and_then(|len| bytes.split_at_checked(len))
@@ -272,7 +278,8 @@ impl<'a> Writer<'a> {
         Writer { output, version }
     }
 
-    /// Writes a STOMP header with the escapes of the protocol version. A header that the version cannot represent is left out.
+    /// Writes a STOMP header with the escapes of the protocol version. A header that the version
+    /// cannot represent is left out.
     pub(crate) fn header(&mut self, name: &str, value: &str) -> &mut Writer<'a> {
         let forbidden: &[char] = match self.version {
             Version::V10 => &['\0', '\n', '\r'],
@@ -309,7 +316,8 @@ impl<'a> Writer<'a> {
         self.output.tail().extend(b"\n\0\n");
     }
 
-    /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that it need not be copied.
+    /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that
+    /// it need not be copied.
     pub(crate) fn end_with_body(&mut self, body: &[u8], owner: &Bytes) {
         self.header("content-length", &body.len().to_string())
             .output

@@ -31,7 +31,8 @@ pub(crate) struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Creates the state of a STOMP connection whose handshake is complete, with the session that carries out its frames.
+    /// Creates the state of a STOMP connection whose handshake is complete, with the session that
+    /// carries out its frames.
     pub(crate) fn new(
         connection: VhostConnection,
         writer: ConnectionWriter,
@@ -57,7 +58,8 @@ impl ClientConnection {
         }
     }
 
-    /// Serves the connection until it ends. Then lets the session finish its frames, reports a failure, and closes the socket.
+    /// Serves the connection until it ends. Then lets the session finish its frames, reports a
+    /// failure, and closes the socket.
     pub(crate) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.connection.agent().gateway().clone();
         duplex.input.charge_to(
@@ -70,7 +72,8 @@ impl ClientConnection {
         if let Some(session) = self.session.take() {
             // `None` tells the session that no more frames come.
             self.mailbox.push(None, &self.writer, 0);
-            // A node without its cluster cannot store anything, so the session gets only a moment to finish.
+            // A node without its cluster cannot store anything, so the session gets only a moment
+            // to finish.
             let finish_timeout = gateway
                 .unavailable_reason()
                 .map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
@@ -92,7 +95,8 @@ impl ClientConnection {
                 .await;
         }
 
-        // The node may be waiting for its connections to end, so this one is dropped before the socket is closed.
+        // The node may be waiting for its connections to end, so this one is dropped before the
+        // socket is closed.
         drop(self);
         Box::pin(duplex.close()).await;
     }
@@ -125,7 +129,8 @@ impl DuplexProtocol for ClientConnection {
         (0, self.splitter.frame_len_max(self.body_bytes_max))
     }
 
-    /// Drives the session. An `Err` ends the connection: with the error to report, or with `None` after DISCONNECT.
+    /// Drives the session. An `Err` ends the connection: with the error to report, or with `None`
+    /// after DISCONNECT.
     fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
         if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
             let cause = match cause {
@@ -150,7 +155,8 @@ impl DuplexProtocol for ClientConnection {
 }
 
 impl From<gateway::Error> for Error {
-    /// Converts an error of the broker to a STOMP ERROR frame, with the summary that RabbitMQ uses. `connection_forced` makes clients connect again, perhaps to another node.
+    /// Converts an error of the broker to a STOMP ERROR frame, with the summary that RabbitMQ uses.
+    /// `connection_forced` makes clients connect again, perhaps to another node.
     fn from(cause: gateway::Error) -> Error {
         cause.record_if_limit_exceeded("stomp");
         let summary = match cause.kind {

@@ -17,7 +17,8 @@ pub(crate) enum Destination {
 }
 
 impl Destination {
-    /// Parses a `destination` header, such as `/queue/NAME` or `/exchange/NAME/KEY`. `%2F` stands for a slash in a name.
+    /// Parses a `destination` header, such as `/queue/NAME` or `/exchange/NAME/KEY`. `%2F` stands
+    /// for a slash in a name.
     pub(crate) fn parse(text: &str) -> Result<Destination, Error> {
         let decode = |encoded: &str| encoded.replace("%2F", "/").replace("%2f", "/");
         let (kind, rest) = match text.strip_prefix("/amq/queue") {
@@ -70,7 +71,8 @@ impl Destination {
     }
 }
 
-/// Returns the STOMP `destination` header for a message that was published to `exchange` with `key`, and is delivered from `queue`.
+/// Returns the STOMP `destination` header for a message that was published to `exchange` with
+/// `key`, and is delivered from `queue`.
 pub(crate) fn for_delivery(exchange: &str, key: &str, queue: &str) -> String {
     let encode = |plain: &str| plain.replace('/', "%2F");
     match (exchange, key) {

@@ -1,4 +1,5 @@
-//! From an accepted socket to a connection: TLS, WebSocket, CONNECT, the authentication and CONNECTED.
+//! From an accepted socket to a connection: TLS, WebSocket, CONNECT, the authentication and
+//! CONNECTED.
 //!
 //! The first bytes tell the transports apart, so one port serves them all.
 
@@ -27,7 +28,8 @@ use super::error::{Error, error, require};
 use super::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
 use crate::driver::clients::HandshakeInfo;
 
-/// Creates the STOMP service, which does not listen yet. `open_files_max` is the limit of the process.
+/// Creates the STOMP service, which does not listen yet. `open_files_max` is the limit of the
+/// process.
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> ConnectionAcceptor {
     let supervisor = gateway.env().supervisor.clone();
@@ -61,7 +63,8 @@ pub fn listen(service: &ConnectionAcceptor, gateway: Arc<Gateway>, listener: Lis
     });
 }
 
-/// Makes the TLS and WebSocket handshakes where needed, and handles the client's first STOMP frame. Returns the task that serves the connection. A rejected client gets an ERROR frame.
+/// Makes the TLS and WebSocket handshakes where needed, and handles the client's first STOMP frame.
+/// Returns the task that serves the connection. A rejected client gets an ERROR frame.
 async fn accept_connection(
     gateway: Arc<Gateway>,
     connection_counts: Arc<ConnectionCounter>,
@@ -130,7 +133,9 @@ async fn accept_connection(
     })
 }
 
-/// Handles STOMP's CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `peer_identity` says where the client comes from, and whom its TLS certificate authenticates, if anybody.
+/// Handles STOMP's CONNECT: negotiates the version and the heartbeats, authenticates the client,
+/// and writes CONNECTED. `peer_identity` says where the client comes from, and whom its TLS
+/// certificate authenticates, if anybody.
 async fn handle_connect(
     gateway: &Arc<Gateway>,
     connection_counts: &ConnectionCounter,
@@ -197,7 +202,8 @@ async fn handle_connect(
         return Err(error("Too many connections", reason));
     }
 
-    // Many clients send the address of the server as `host`, so an unknown name means the default virtual host.
+    // Many clients send the address of the server as `host`, so an unknown name means the default
+    // virtual host.
     let vhost = frame
         .header("host")
         .filter(|name| gateway.image().topology().has_host(name))

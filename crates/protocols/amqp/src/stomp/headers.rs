@@ -1,4 +1,5 @@
-//! The headers of a frame as the properties of a message or the arguments of a queue, and the way back.
+//! The headers of a frame as the properties of a message or the arguments of a queue, and the way
+//! back.
 
 use fields::{Properties, TableBuilder, Value};
 
@@ -56,7 +57,8 @@ fn is_stomp_header(name: &str) -> bool {
     FRAME_HEADERS.contains(&name) || PROPERTY_HEADERS.contains(&name)
 }
 
-/// Encodes the headers of a STOMP SEND as AMQP message properties. `reply_queue` replaces a `reply-to` that names a temporary destination.
+/// Encodes the headers of a STOMP SEND as AMQP message properties. `reply_queue` replaces a
+/// `reply-to` that names a temporary destination.
 pub(crate) fn properties_of(
     frame: &Frame<'_>,
     reply_queue: Option<&str>,
@@ -107,7 +109,8 @@ pub(crate) fn properties_of(
     Ok(properties.encode())
 }
 
-/// Writes the AMQP properties and headers of a message as headers of a STOMP frame. Values that are not text are left out.
+/// Writes the AMQP properties and headers of a message as headers of a STOMP frame. Values that are
+/// not text are left out.
 pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>) {
     let mut put = |name: &str, value: Option<&[u8]>| {
         if let Some(text) = value.and_then(|bytes| str::from_utf8(bytes).ok()) {
@@ -160,7 +163,8 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
         let Ok(name) = str::from_utf8(name) else {
             continue;
         };
-        // A header whose name STOMP uses itself gets a prefix, unless the message has that prefixed name too.
+        // A header whose name STOMP uses itself gets a prefix, unless the message has that prefixed
+        // name too.
         match is_stomp_header(name) {
             true if properties
                 .header(&format!("{COLLISION_PREFIX}{name}"))
@@ -174,7 +178,8 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     }
 }
 
-/// Collects the queue arguments among the headers of a STOMP frame, such as `x-message-ttl`, as an AMQP field table.
+/// Collects the queue arguments among the headers of a STOMP frame, such as `x-message-ttl`, as an
+/// AMQP field table.
 pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     let mut table = TableBuilder::default();
     for name in NUMBER_ARGUMENTS {

@@ -1,4 +1,5 @@
-//! Carries out the frames of a connection. It sends, delivers and settles without waiting in between.
+//! Carries out the frames of a connection. It sends, delivers and settles without waiting in
+//! between.
 //!
 //! A RECEIPT follows once its frame and all before it are stored.
 
@@ -39,7 +40,8 @@ pub(crate) struct Session {
     /// The id of a message is this prefix and its delivery tag.
     id_prefix: String,
     subscribers: BTreeMap<SubscriptionId, Subscriber>,
-    /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still settle.
+    /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still
+    /// settle.
     ended_subscriptions: Vec<SubscriptionId>,
     transactions: HashMap<String, Transaction>,
 }
@@ -96,7 +98,9 @@ impl Session {
         }
     }
 
-    /// Carries out the STOMP frames in the mailbox until DISCONNECT, an error or the end of the connection. Then closes the session. A receipt is sent only once the messages before it are stored.
+    /// Carries out the STOMP frames in the mailbox until DISCONNECT, an error or the end of the
+    /// connection. Then closes the session. A receipt is sent only once the messages before it are
+    /// stored.
     pub(crate) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Error> {
         let end = loop {
             let bytes = match poll_fn(|context| self.poll(context, &mailbox)).await {
@@ -136,7 +140,9 @@ impl Session {
         Box::pin(self.close(end)).await
     }
 
-    /// Stores the sent messages, requeues the unsettled ones, and deletes the exclusive queues. `end` is the error that ends the session, or the receipt id of a DISCONNECT, which is sent last.
+    /// Stores the sent messages, requeues the unsettled ones, and deletes the exclusive queues.
+    /// `end` is the error that ends the session, or the receipt id of a DISCONNECT, which is sent
+    /// last.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
         self.writer.close();
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
@@ -158,7 +164,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, sends receipts, and delivers. `None` means that the connection has ended.
+    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, sends
+    /// receipts, and delivers. `None` means that the connection has ended.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -189,7 +196,8 @@ impl Session {
         });
     }
 
-    /// Carries out a frame that needs no waiting, or adds it to its transaction. Returns false for any other frame.
+    /// Carries out a frame that needs no waiting, or adds it to its transaction. Returns false for
+    /// any other frame.
     fn try_handle_immediately(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
         match (frame.command, frame.header("transaction")) {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
@@ -297,7 +305,8 @@ impl Session {
         }
     }
 
-    /// Commits the frames of a STOMP transaction. An invalid frame fails the commit before any other takes effect.
+    /// Commits the frames of a STOMP transaction. An invalid frame fails the commit before any
+    /// other takes effect.
     async fn commit(
         &mut self,
         frames: Vec<DeferredFrame>,

@@ -1,6 +1,8 @@
 //! One channel: it publishes, confirms, delivers and settles without waiting in between.
 //!
-//! Any other method first waits for the channel's earlier messages and acknowledgements. Programs publish without confirms, and look at once. But it does not wait for messages that a full disk holds back, because consumers free disk space.
+//! Any other method first waits for the channel's earlier messages and acknowledgements. Programs
+//! publish without confirms, and look at once. But it does not wait for messages that a full disk
+//! holds back, because consumers free disk space.
 
 mod consuming;
 mod declaring;
@@ -159,7 +161,9 @@ impl Channel {
         Box::pin(self.close(end)).await
     }
 
-    /// Stores the published messages, requeues the unsettled ones, and completes the close handshake. `end` is the last command, or the exception. Fails if the whole connection has to close.
+    /// Stores the published messages, requeues the unsettled ones, and completes the close
+    /// handshake. `end` is the last command, or the exception. Fails if the whole connection has to
+    /// close.
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         if end.as_ref().is_err_and(Exception::closes_connection) {
             self.setup.writer.close();
@@ -202,7 +206,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Publishes, settles, confirms and delivers. Returns the first command from the mailbox that cannot be done without waiting.
+    /// Publishes, settles, confirms and delivers. Returns the first command from the mailbox that
+    /// cannot be done without waiting.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Command, Exception>> {
         while !self.publisher.is_full()
             && let Poll::Ready(command) = self.mailbox.poll(context)
@@ -247,7 +252,8 @@ impl Channel {
         Poll::Pending
     }
 
-    /// Performs an AMQP method that may have to wait, and responds to it. The channel's earlier messages and acknowledgements take effect first, so that the method sees them.
+    /// Performs an AMQP method that may have to wait, and responds to it. The channel's earlier
+    /// messages and acknowledgements take effect first, so that the method sees them.
     async fn handle_method(&mut self, id: MethodId, arguments: &[u8]) -> Result<(), Exception> {
         let (method, no_wait) = codec::decode_method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
@@ -319,7 +325,8 @@ impl Channel {
     }
 }
 
-/// Returns the id of the method that responds to a request. It has the next number in its class, except for `exchange.unbind`.
+/// Returns the id of the method that responds to a request. It has the next number in its class,
+/// except for `exchange.unbind`.
 fn response_id_for(request: MethodId) -> MethodId {
     let (class, method) = request;
     if request == EXCHANGE_UNBIND {

@@ -18,7 +18,8 @@ const METHOD_FRAME: u8 = 1;
 const HEADER_FRAME: u8 = 2;
 const BODY_FRAME: u8 = 3;
 const HEARTBEAT_FRAME: u8 = 8;
-/// The bytes of a content header before the properties: the class, the weight and the size of the body.
+/// The bytes of a content header before the properties: the class, the weight and the size of the
+/// body.
 const CONTENT_HEADER_BYTES: usize = 12;
 
 /// The class and the number of a method.
@@ -181,10 +182,12 @@ fn read_flags(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
     Ok([1, 2, 4, 8, 16].map(|bit| byte & bit != 0))
 }
 
-/// Decodes the arguments of an AMQP 0-9-1 method, whose `id` has the specification's class and method numbers. Also returns whether the client wants no response.
+/// Decodes the arguments of an AMQP 0-9-1 method, whose `id` has the specification's class and
+/// method numbers. Also returns whether the client wants no response.
 pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
     let reader = &mut Reader(arguments);
-    // The methods of `exchange` and `queue`, and `basic.consume`, `publish` and `get`, begin with an unused number, and then name a queue or an exchange.
+    // The methods of `exchange` and `queue`, and `basic.consume`, `publish` and `get`, begin with
+    // an unused number, and then name a queue or an exchange.
     let name = match id {
         (40 | 50, _) | (60, 20 | 40 | 70) => reader.u16().and_then(|_| reader.text())?,
         _ => "",
@@ -465,8 +468,8 @@ pub(super) fn header_frame_bytes(properties: &[u8]) -> usize {
     FRAME_OVERHEAD + CONTENT_HEADER_BYTES + properties.len()
 }
 
-/// Writes the content header and the body frames of a message. If `owner` is given, `body` must be a slice of it, so that it need not be
-/// copied.
+/// Writes the content header and the body frames of a message. If `owner` is given, `body` must be
+/// a slice of it, so that it need not be copied.
 pub(super) fn put_content(
     output: &mut OutputBuffer,
     channel: u16,

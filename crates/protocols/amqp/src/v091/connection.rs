@@ -108,7 +108,8 @@ impl ClientConnection {
         }
     }
 
-    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the memory quota of its user.
+    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the
+    /// memory quota of its user.
     pub(super) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex.input.charge_to(
@@ -120,8 +121,8 @@ impl ClientConnection {
         Box::pin(self.close(duplex, end)).await;
     }
 
-    /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
-    /// `end` is `None` if the socket has ended.
+    /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and
+    /// closes the socket. `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: DuplexConnection, mut end: Option<CloseReason>) {
         let ConnectionSetup {
             connection, writer, ..
@@ -140,7 +141,8 @@ impl ClientConnection {
             connection.close().await;
         };
 
-        // A node without its cluster cannot store anything, so the channels get only a moment to finish.
+        // A node without its cluster cannot store anything, so the channels get only a moment to
+        // finish.
         let finish_timeout = connection
             .agent()
             .gateway()
@@ -162,7 +164,8 @@ impl ClientConnection {
             Some(CloseReason::ClientRequested) | None => {}
         });
 
-        // The node may be waiting for its connections to end, so this one is dropped before the socket is closed.
+        // The node may be waiting for its connections to end, so this one is dropped before the
+        // socket is closed.
         duplex.finish(async {}).await;
         drop(self);
         // The receiver of `close-ok` closes the socket.
@@ -172,7 +175,9 @@ impl ClientConnection {
         duplex.close().await;
     }
 
-    /// Handles `connection.update-secret`. A new OAuth token of the same user prolongs the authentication; it is checked in the background. Other credentials do not expire, and RabbitMQ does not check their new secrets.
+    /// Handles `connection.update-secret`. A new OAuth token of the same user prolongs the
+    /// authentication; it is checked in the background. Other credentials do not expire, and
+    /// RabbitMQ does not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
         let Some(connection_info) = self.setup.bearer_connection_info else {
             return self
@@ -264,7 +269,9 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Adds a content header or a body frame to the message that a channel is publishing, and passes the message on once it is complete. The body of a message that is too large is discarded.
+    /// Adds a content header or a body frame to the message that a channel is publishing, and
+    /// passes the message on once it is complete. The body of a message that is too large is
+    /// discarded.
     fn handle_content_frame(&mut self, channel_number: u16, frame: Frame) -> Result<(), Exception> {
         let channel = self
             .open_channels
@@ -450,7 +457,8 @@ impl DuplexProtocol for ClientConnection {
         )
     }
 
-    /// Drives the connection's channels and the check of a renewed token. An `Err` closes the connection.
+    /// Drives the connection's channels and the check of a renewed token. An `Err` closes the
+    /// connection.
     fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
             let cause = match cause {
@@ -488,7 +496,9 @@ impl DuplexProtocol for ClientConnection {
         Ok(())
     }
 
-    /// Sends RabbitMQ's `connection.blocked` or `unblocked` if that state has changed, and the client supports them. A connection is blocked while its socket is not read, or its messages wait for disk space.
+    /// Sends RabbitMQ's `connection.blocked` or `unblocked` if that state has changed, and the
+    /// client supports them. A connection is blocked while its socket is not read, or its messages
+    /// wait for disk space.
     fn set_blocked(&mut self, is_reading_paused: bool) {
         let is_waiting_for_disk = self.setup.connection.write_flow().is_blocked();
         let is_blocked = is_reading_paused || is_waiting_for_disk;

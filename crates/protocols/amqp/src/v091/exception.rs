@@ -39,7 +39,8 @@ impl ReplyCode {
         }
     }
 
-    /// Like [`ReplyCode::ensure`], for a condition that enforces a limit. A violation is also logged and counted.
+    /// Like [`ReplyCode::ensure`], for a condition that enforces a limit. A violation is also
+    /// logged and counted.
     pub(crate) fn ensure_within_limit(
         self,
         condition: bool,

@@ -49,7 +49,8 @@ impl<T: Into<Exception>> From<T> for HandshakeError {
     }
 }
 
-/// Runs the AMQP 0-9-1 handshake, and returns the task that serves the connection, with its caller. A rejected client gets `connection.close`.
+/// Runs the AMQP 0-9-1 handshake, and returns the task that serves the connection, with its caller.
+/// A rejected client gets `connection.close`.
 pub(crate) async fn run_handshake(
     mut client: UnauthenticatedClient,
 ) -> io::Result<HandshakeOutcome> {
@@ -136,7 +137,8 @@ fn send_start(client: &UnauthenticatedClient) {
         .write(|output| put_method(output, 0, CONNECTION_START, &fields));
 }
 
-/// Returns the user and the password in a SASL response. `None` for a mechanism without them, or a malformed response.
+/// Returns the user and the password in a SASL response. `None` for a mechanism without them, or a
+/// malformed response.
 fn parse_credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &'a [u8])> {
     match mechanism {
         "PLAIN" => parse_sasl_plain(response),
@@ -170,7 +172,8 @@ fn retained_client_properties(client_properties: Table<'_>) -> Vec<u8> {
     retained
 }
 
-/// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits, and enters its virtual host.
+/// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits,
+/// and enters its virtual host.
 async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup, HandshakeError> {
     send_start(client);
     let writer = client.duplex.writer().clone();

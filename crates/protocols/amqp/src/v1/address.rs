@@ -36,7 +36,8 @@ pub(super) fn encode_for_queue_name(text: &str) -> String {
 }
 
 impl Address {
-    /// Parses the address of a link: `/queues/NAME`, `/exchanges/NAME/KEY` or a bare name. `is_topic` makes a bare name that of a topic.
+    /// Parses the address of a link: `/queues/NAME`, `/exchanges/NAME/KEY` or a bare name.
+    /// `is_topic` makes a bare name that of a topic.
     pub(super) fn parse(text: &str, is_topic: bool) -> Result<Address, AmqpError> {
         let address = if let Some(name) = text.strip_prefix(QUEUES_PREFIX) {
             percent_decode(name)

@@ -1,4 +1,5 @@
-//! An open connection: it passes frames to their sessions. A session has the same channel in both directions.
+//! An open connection: it passes frames to their sessions. A session has the same channel in both
+//! directions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ impl ClientConnection {
         }
     }
 
-    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the memory quota of its user.
+    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the
+    /// memory quota of its user.
     pub(super) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex.input.charge_to(
@@ -59,7 +61,9 @@ impl ClientConnection {
         Box::pin(self.close(duplex, end)).await;
     }
 
-    /// Waits until the sessions have finished, sends `close` with the first error, and closes the socket. `end` is `None` if the socket has ended, and `Some(None)` after the client's `close`.
+    /// Waits until the sessions have finished, sends `close` with the first error, and closes the
+    /// socket. `end` is `None` if the socket has ended, and `Some(None)` after the client's
+    /// `close`.
     async fn close(mut self, mut duplex: DuplexConnection, end: Option<Option<AmqpError>>) {
         let ConnectionSetup {
             connection, writer, ..
@@ -77,7 +81,8 @@ impl ClientConnection {
             connection.close().await;
         };
 
-        // A node without its cluster cannot store anything, so the sessions get only a moment to finish.
+        // A node without its cluster cannot store anything, so the sessions get only a moment to
+        // finish.
         let finish_timeout = connection
             .agent()
             .gateway()
@@ -143,7 +148,8 @@ impl DuplexProtocol for ClientConnection {
         )?)
     }
 
-    /// Passes the next complete frame of the input to its session. Returns whether there was one. `Err(None)` means that the client has closed the connection.
+    /// Passes the next complete frame of the input to its session. Returns whether there was one.
+    /// `Err(None)` means that the client has closed the connection.
     fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, Option<AmqpError>> {
         let Some(len) = frames::frame_len(input.bytes()) else {
             return Ok(false);
@@ -189,7 +195,8 @@ impl DuplexProtocol for ClientConnection {
         Ok(true)
     }
 
-    /// Returns the memory of messages that are still arriving: the bytes that have come and are not counted elsewhere, and at most how many more are needed.
+    /// Returns the memory of messages that are still arriving: the bytes that have come and are not
+    /// counted elsewhere, and at most how many more are needed.
     fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize) {
         let frame_len = frames::frame_len(input.bytes()).unwrap_or(0);
         if self.setup.writer.partial_bytes() == 0 {

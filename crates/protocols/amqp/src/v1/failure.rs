@@ -47,7 +47,8 @@ pub(super) fn require(
 }
 
 impl AmqpError {
-    /// The error as an AMQP value. Its text is truncated, so that it fits in the smallest frame size.
+    /// The error as an AMQP value. Its text is truncated, so that it fits in the smallest frame
+    /// size.
     pub(super) fn to_value(&self) -> Value<'_> {
         Value::composite(
             ERROR,
@@ -58,7 +59,8 @@ impl AmqpError {
         )
     }
 
-    /// Returns `Err` for an error that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
+    /// Returns `Err` for an error that has to end the connection, and `Ok` for one that ends only a
+    /// link or rejects a message.
     pub(super) fn propagate_if_fatal(self) -> Result<AmqpError, AmqpError> {
         if self.condition == CONNECTION_FORCED {
             Err(self)

@@ -45,7 +45,8 @@ pub fn split_frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     let header_words = reader.u8()?;
     let _kind = reader.u8()?;
     let channel = reader.u16()?;
-    // Skips the extended header. Its size is in words of four bytes, and includes the two that are read.
+    // Skips the extended header. Its size is in words of four bytes, and includes the two that are
+    // read.
     reader.bytes(
         4 * usize::from(
             header_words
@@ -56,7 +57,8 @@ pub fn split_frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     Ok((channel, reader.0))
 }
 
-/// Writes an AMQP 1.0 frame with `performative`. The caller appends a payload of `payload_len` bytes, which the frame's size includes.
+/// Writes an AMQP 1.0 frame with `performative`. The caller appends a payload of `payload_len`
+/// bytes, which the frame's size includes.
 pub(super) fn put_frame(
     output: &mut OutputBuffer,
     channel: u16,
@@ -67,7 +69,8 @@ pub(super) fn put_frame(
     let [high, low] = channel.to_be_bytes();
     let start = out.len();
     let is_sasl = performative.descriptor_code() >= Some(SASL_MECHANISMS);
-    // The size, which is filled in below; the header's length in words; the frame type; the channel.
+    // The size, which is filled in below; the header's length in words; the frame type; the
+    // channel.
     out.extend([0, 0, 0, 0, 2, u8::from(is_sasl), high, low]);
     performative.write(out);
     let size = u32::try_from(out.len() - start + payload_len).unwrap_or(u32::MAX);

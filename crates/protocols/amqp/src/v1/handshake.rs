@@ -66,7 +66,8 @@ fn decode_expected(body: &[u8], code: u64) -> io::Result<Value<'_>> {
         .ok_or_else(|| io::Error::other("an unexpected frame"))
 }
 
-/// Runs the SASL exchange, and reads the protocol header that follows it. Returns the authenticated caller, or `None` if the client is rejected.
+/// Runs the SASL exchange, and reads the protocol header that follows it. Returns the authenticated
+/// caller, or `None` if the client is rejected.
 async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Result<Option<Caller>> {
     let mechanisms = [
         ("EXTERNAL", client.certificate_identity.is_some()),
@@ -116,8 +117,8 @@ async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Resul
     )
 }
 
-/// Authenticates the client, exchanges `open` frames, and returns the future that serves the connection. `header` is the protocol header
-/// that the client has sent.
+/// Authenticates the client, exchanges `open` frames, and returns the future that serves the
+/// connection. `header` is the protocol header that the client has sent.
 pub(crate) async fn run_handshake(
     mut client: UnauthenticatedClient,
     header: [u8; 8],
@@ -170,7 +171,8 @@ pub(crate) async fn run_handshake(
 
     let container = format!("walser-{}", client.gateway.node_id());
     let idle_timeout = Duration::from_secs(HEARTBEAT_SECONDS.into());
-    // The container id, the host name, the largest frame, the highest channel, the idle timeout, two lists of locales, the offered and the desired capabilities, and the properties.
+    // The container id, the host name, the largest frame, the highest channel, the idle timeout,
+    // two lists of locales, the offered and the desired capabilities, and the properties.
     let broker_open = [
         Value::Text(&container),
         Value::Null,
@@ -248,7 +250,9 @@ pub(crate) async fn run_handshake(
     }
 }
 
-/// Enters the virtual host that the client's `open` names, within the connection limits. If the client asks to be the only connection with its container id, as JMS does for a client id, this locks that id.
+/// Enters the virtual host that the client's `open` names, within the connection limits. If the
+/// client asks to be the only connection with its container id, as JMS does for a client id, this
+/// locks that id.
 async fn connect_to_vhost(
     client: &UnauthenticatedClient,
     caller: Caller,

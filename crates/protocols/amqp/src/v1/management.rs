@@ -1,6 +1,8 @@
-//! The requests that RabbitMQ's clients send to the address `/management`: HTTP's methods and paths, with AMQP values as bodies.
+//! The requests that RabbitMQ's clients send to the address `/management`: HTTP's methods and
+//! paths, with AMQP values as bodies.
 //!
-//! They declare, bind, purge and delete with the permissions of their connection, like the methods of AMQP 0-9-1.
+//! They declare, bind, purge and delete with the permissions of their connection, like the methods
+//! of AMQP 0-9-1.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use broker::access::Action;
@@ -46,7 +48,8 @@ impl Response {
         )
     }
 
-    /// Converts an error to the response with which RabbitMQ rejects a request. Errors that end the connection there come back as `Err`.
+    /// Converts an error to the response with which RabbitMQ rejects a request. Errors that end the
+    /// connection there come back as `Err`.
     fn from_error(error: Error) -> Result<Response> {
         let status = match error.kind {
             Kind::NotFound | Kind::NoTopic => "404",
@@ -68,7 +71,8 @@ fn text_keyed_map<'a>(entries: impl IntoIterator<Item = (&'a str, Value<'a>)>) -
     )
 }
 
-/// Carries out one request to RabbitMQ's `/management` address, and turns its error into a response where possible.
+/// Carries out one request to RabbitMQ's `/management` address, and turns its error into a response
+/// where possible.
 pub(super) async fn handle_request(
     connection: &VhostConnection,
     method: &str,
@@ -80,7 +84,8 @@ pub(super) async fn handle_request(
         .or_else(Response::from_error)
 }
 
-/// Passes a request to RabbitMQ's `/management` address to its handler, by the HTTP-like `method` and the path in `target`.
+/// Passes a request to RabbitMQ's `/management` address to its handler, by the HTTP-like `method`
+/// and the path in `target`.
 async fn dispatch_request(
     connection: &VhostConnection,
     method: &str,
@@ -148,7 +153,8 @@ fn parse_arguments(body: &Value<'_>) -> Result<TableBuilder> {
         .ok_or_else(|| Kind::Invalid.error("an argument has an unsupported type"))
 }
 
-/// Converts an AMQP 1.0 map to a field table of AMQP 0-9-1. `None` if a name or a value has no equivalent.
+/// Converts an AMQP 1.0 map to a field table of AMQP 0-9-1. `None` if a name or a value has no
+/// equivalent.
 fn map_to_table(map: &Value<'_>) -> Option<TableBuilder> {
     let mut table = TableBuilder::default();
     for [name, value] in map.entries() {
@@ -158,7 +164,8 @@ fn map_to_table(map: &Value<'_>) -> Option<TableBuilder> {
     Some(table)
 }
 
-/// Converts an AMQP 1.0 value to a field of AMQP 0-9-1, and passes that to `put`, because a nested field borrows its encoding. `None` if there is no equivalent.
+/// Converts an AMQP 1.0 value to a field of AMQP 0-9-1, and passes that to `put`, because a nested
+/// field borrows its encoding. `None` if there is no equivalent.
 fn with_field(argument: &Value<'_>, put: &mut dyn FnMut(fields::Value<'_>)) -> Option<()> {
     match argument {
         Value::List(items) | Value::Array(items) => {
@@ -174,7 +181,8 @@ fn with_field(argument: &Value<'_>, put: &mut dyn FnMut(fields::Value<'_>)) -> O
     Some(())
 }
 
-/// Converts the encoded arguments of a queue or a binding to an AMQP 1.0 map, without those that the broker has added for itself.
+/// Converts the encoded arguments of a queue or a binding to an AMQP 1.0 map, without those that
+/// the broker has added for itself.
 fn arguments_to_map(table: &[u8]) -> Value<'_> {
     let visible = topology::parse_table(table).filter(|(name, _)| {
         topology::INTERNAL_ARGUMENTS
@@ -191,7 +199,8 @@ fn table_to_map<'a>(entries: impl Iterator<Item = (&'a [u8], fields::Value<'a>)>
     )
 }
 
-/// Converts a field of AMQP 0-9-1, which may be an array or a table, to a value of AMQP 1.0. `None` if there is no equivalent.
+/// Converts a field of AMQP 0-9-1, which may be an array or a table, to a value of AMQP 1.0. `None`
+/// if there is no equivalent.
 fn field_to_argument(field: fields::Value<'_>) -> Option<Value<'_>> {
     match field {
         fields::Value::Array(items) => {
@@ -236,7 +245,8 @@ async fn declare_queue(
     ))
 }
 
-/// Builds the response that describes a queue to RabbitMQ's AMQP 1.0 clients, with the leader and the replicas of its first partition.
+/// Builds the response that describes a queue to RabbitMQ's AMQP 1.0 clients, with the leader and
+/// the replicas of its first partition.
 fn queue_response(
     connection: &VhostConnection,
     status: &'static str,
@@ -350,7 +360,8 @@ struct BindingName {
 }
 
 impl BindingName {
-    /// Parses RabbitMQ's form `src=…;dstq=…;key=…;args=…`, where `dste` in place of `dstq` names an exchange. A query has `&` as its `separator`.
+    /// Parses RabbitMQ's form `src=…;dstq=…;key=…;args=…`, where `dste` in place of `dstq` names an
+    /// exchange. A query has `&` as its `separator`.
     fn parse(text: &str, separator: char) -> Result<BindingName> {
         let field = |name| {
             percent_decode(
@@ -385,7 +396,8 @@ impl BindingName {
     }
 }
 
-/// Returns a short checksum of a binding's arguments, for its path. It is empty without arguments, because clients build that path themselves.
+/// Returns a short checksum of a binding's arguments, for its path. It is empty without arguments,
+/// because clients build that path themselves.
 fn arguments_digest(binding: &Binding) -> String {
     match &*binding.arguments {
         [] => String::new(),
@@ -393,7 +405,8 @@ fn arguments_digest(binding: &Binding) -> String {
     }
 }
 
-/// Handles `GET /bindings`: lists the bindings with this source, destination and key, each with the path that deletes it.
+/// Handles `GET /bindings`: lists the bindings with this source, destination and key, each with the
+/// path that deletes it.
 fn list_bindings(connection: &VhostConnection, name: &BindingName) -> Result<Response> {
     connection.require_on_exchange(Action::Describe, &name.source)?;
     let (field, kind_letter, destination) = match &name.target {

@@ -1,7 +1,7 @@
 //! The sections of a message as a routed message, and the way back.
 //!
-//! The other protocols get properties that are derived from the sections. The sections themselves travel beside them, after
-//! one byte that says what the body is. So AMQP 1.0 loses nothing.
+//! The other protocols get properties that are derived from the sections. The sections themselves
+//! travel beside them, after one byte that says what the body is. So AMQP 1.0 loses nothing.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -47,7 +47,8 @@ mod property {
     pub(super) const GROUP_SEQUENCE: usize = 11;
 }
 
-/// The body is the content of one data section, or of one string. Otherwise it is all sections from the body on.
+/// The body is the content of one data section, or of one string. Otherwise it is all sections from
+/// the body on.
 const BODY_IS_DATA: u8 = b'd';
 const BODY_IS_TEXT: u8 = b't';
 const BODY_IS_ENCODED: u8 = b'e';
@@ -69,7 +70,9 @@ pub struct IncomingMessage<'a> {
 impl<'a> IncomingMessage<'a> {
     /// Parses the sections of an AMQP 1.0 message, but not its body.
     ///
-    /// A body of one binary or one string is unwrapped, so that other protocols get its plain bytes. Any other body stays encoded. `sections` gets one byte that says which, followed by the encoded annotations and properties.
+    /// A body of one binary or one string is unwrapped, so that other protocols get its plain
+    /// bytes. Any other body stays encoded. `sections` gets one byte that says which, followed by
+    /// the encoded annotations and properties.
     pub fn parse(payload: &'a [u8]) -> Result<IncomingMessage<'a>, Malformed> {
         let mut reader = Reader(payload);
         let mut message = IncomingMessage {
@@ -153,7 +156,8 @@ impl<'a> IncomingMessage<'a> {
             .zip(self.properties.field(property::TO).text())
     }
 
-    /// Encodes the sections of the response to this `/management` request. The HTTP-like `status` is its subject, the request's message id its correlation id, and `body` an encoded value.
+    /// Encodes the sections of the response to this `/management` request. The HTTP-like `status`
+    /// is its subject, the request's message id its correlation id, and `body` an encoded value.
     pub(super) fn encode_management_response(&self, status: &str, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         let correlation_id = self.properties.field(property::MESSAGE_ID).clone();
@@ -182,7 +186,9 @@ impl<'a> IncomingMessage<'a> {
             .clone())
     }
 
-    /// Converts this AMQP 1.0 message to the broker's form, for publishing to `exchange` with `key`. That has AMQP 0-9-1 properties, derived here, and keeps the original sections too. `origin` is the sending container, which JMS's `noLocal` needs.
+    /// Converts this AMQP 1.0 message to the broker's form, for publishing to `exchange` with
+    /// `key`. That has AMQP 0-9-1 properties, derived here, and keeps the original sections too.
+    /// `origin` is the sending container, which JMS's `noLocal` needs.
     #[must_use]
     pub fn to_message<'b>(
         &'b self,
@@ -286,7 +292,8 @@ impl<'a> IncomingMessage<'a> {
             jms: Jms {
                 group: fields_section.field(property::GROUP_ID).text(),
                 sequence: fields_section.field(property::GROUP_SEQUENCE).number(),
-                // The property `timestamp` has only seconds, so this is needed only for a finer time.
+                // The property `timestamp` has only seconds, so this is needed only for a finer
+                // time.
                 created_ms: fields_section
                     .field(property::CREATION_TIME)
                     .number::<u64>()
@@ -351,7 +358,8 @@ pub(super) fn field_to_value(field: fields::Value<'_>) -> Option<Value<'_>> {
     Some(match field {
         fields::Value::Void => Value::Null,
         fields::Value::Bool(flag) => Value::Bool(flag),
-        // The letter is the field type. An unsigned integer (`B`, `u`) becomes the next wider signed one.
+        // The letter is the field type. An unsigned integer (`B`, `u`) becomes the next wider
+        // signed one.
         fields::Value::Integer(integer, b'b') => Value::Signed(integer, 1),
         fields::Value::Integer(integer, b'B' | b's') => Value::Signed(integer, 2),
         fields::Value::Integer(integer, b'u' | b'I') => Value::Signed(integer, 4),
@@ -371,9 +379,12 @@ pub(super) fn field_to_value(field: fields::Value<'_>) -> Option<Value<'_>> {
     })
 }
 
-/// Encodes an AMQP 1.0 delivery up to where the bytes of its body begin, so that the body need not be copied.
+/// Encodes an AMQP 1.0 delivery up to where the bytes of its body begin, so that the body need not
+/// be copied.
 ///
-/// The publisher's stored sections are used if there are any, and they name no other user than the one that the broker has checked. Otherwise the sections are derived from the AMQP 0-9-1 properties.
+/// The publisher's stored sections are used if there are any, and they name no other user than the
+/// one that the broker has checked. Otherwise the sections are derived from the AMQP 0-9-1
+/// properties.
 #[must_use]
 pub fn encode_delivery_prefix(
     message: &Message<'_>,
@@ -417,7 +428,8 @@ pub fn encode_delivery_prefix(
         None => put_derived_sections(&properties, &mut out),
     }
 
-    // Begins an `amqp-value` section with a string, or a `data` section. An encoded body has its own.
+    // Begins an `amqp-value` section with a string, or a `data` section. An encoded body has its
+    // own.
     match body_kind {
         Some(&BODY_IS_ENCODED) => return out,
         Some(&BODY_IS_TEXT) => out.extend([0, 0x53, 0x77, 0xb1]),
@@ -432,7 +444,8 @@ pub fn encode_delivery_prefix(
     out
 }
 
-/// Whether the stored AMQP 1.0 sections name no other user than `user_id`, which the broker has checked. A client of another protocol can write any bytes as sections, and as an encoded body.
+/// Whether the stored AMQP 1.0 sections name no other user than `user_id`, which the broker has
+/// checked. A client of another protocol can write any bytes as sections, and as an encoded body.
 fn has_only_verified_user_id(
     user_id: Option<&[u8]>,
     sections: &[u8],
@@ -483,7 +496,9 @@ fn is_annotation(name: &str) -> bool {
     name.starts_with("x-") && name.is_ascii()
 }
 
-/// Writes the message annotations of a delivery: the broker's own, merged with those in the publisher's encoded `sections`. Returns the sections that follow the annotations, or `None` if `sections` is.
+/// Writes the message annotations of a delivery: the broker's own, merged with those in the
+/// publisher's encoded `sections`. Returns the sections that follow the annotations, or `None` if
+/// `sections` is.
 fn put_annotations<'a>(
     message: &Message<'_>,
     properties: &Properties<'_>,
@@ -495,7 +510,8 @@ fn put_annotations<'a>(
         ("x-routing-key", Value::Text(message.key)),
     ];
 
-    // A broker must not change the publisher's own sections, so an id that it has derived becomes an annotation.
+    // A broker must not change the publisher's own sections, so an id that it has derived becomes
+    // an annotation.
     let annotates_id = message.has_derived_id && sections.is_some();
     let derived_id = if annotates_id {
         properties.message_id
@@ -505,7 +521,8 @@ fn put_annotations<'a>(
     let derived_id = derived_id.and_then(|bytes| str::from_utf8(bytes).ok());
     broker_annotations.extend(derived_id.map(|id| ("x-message-id", Value::Text(id))));
 
-    // The publisher's own sections have its `x-` headers already, so only those of dead-lettering are added. Otherwise all are, but Qpid JMS casts those with `x-opt-` to types of its own.
+    // The publisher's own sections have its `x-` headers already, so only those of dead-lettering
+    // are added. Otherwise all are, but Qpid JMS casts those with `x-opt-` to types of its own.
     let becomes_annotation = |name: &str| match sections.filter(|_| !message.is_edited) {
         Some(_) => name.starts_with("x-first-death-") || name.starts_with("x-last-death-"),
         None => {
@@ -525,7 +542,8 @@ fn put_annotations<'a>(
         .and_then(|_| skip_value(&mut reader).ok())
     {
         Some((type_code, content)) => {
-            // Skips the map's count, which has one byte or four. The values stay as they are encoded.
+            // Skips the map's count, which has one byte or four. The values stay as they are
+            // encoded.
             let mut map = Reader(
                 content
                     .get(if type_code == 0xc1 { 1 } else { 4 }..)
@@ -564,7 +582,8 @@ fn put_annotations<'a>(
     rest
 }
 
-/// Writes the properties and the application properties for a message that did not come through AMQP 1.0.
+/// Writes the properties and the application properties for a message that did not come through
+/// AMQP 1.0.
 fn put_derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
     let application = Vec::from_iter(
         convertible_headers(properties)
@@ -593,7 +612,9 @@ fn reply_address(properties: &Properties<'_>) -> Option<String> {
         .map(address::from_queue_name)
 }
 
-/// Builds the first fields of AMQP 1.0's properties section from AMQP 0-9-1 properties: message id, user id, `to`, subject, reply-to, correlation id, content type, content encoding, expiry time and creation time.
+/// Builds the first fields of AMQP 1.0's properties section from AMQP 0-9-1 properties: message id,
+/// user id, `to`, subject, reply-to, correlation id, content type, content encoding, expiry time
+/// and creation time.
 fn property_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -> [Value<'a>; 10] {
     fn text<'a>(bytes: Option<&'a [u8]>, kind: fn(&'a str) -> Value<'a>) -> Value<'a> {
         bytes
@@ -624,7 +645,9 @@ fn property_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -
     ]
 }
 
-/// Writes the publisher's AMQP 1.0 properties and application properties from the `stored` sections, with the changes that a program has made to the record's headers. To find those, it converts the stored sections again, and compares.
+/// Writes the publisher's AMQP 1.0 properties and application properties from the `stored`
+/// sections, with the changes that a program has made to the record's headers. To find those, it
+/// converts the stored sections again, and compares.
 ///
 /// An unchanged value keeps its type of AMQP 1.0, such as a UUID, which a header cannot hold.
 fn put_edited_sections(message: &Message<'_>, stored: &[u8], out: &mut Vec<u8>) {

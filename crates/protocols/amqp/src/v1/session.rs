@@ -1,6 +1,7 @@
 //! One session with its links. It takes transfers, delivers and settles without waiting in between.
 //!
-//! A link has the same handle in both directions. Windows count frames, credit counts messages, and both wrap.
+//! A link has the same handle in both directions. Windows count frames, credit counts messages, and
+//! both wrap.
 
 mod attaching;
 mod delivering;
@@ -69,7 +70,8 @@ struct Link {
     credit: u32,
     /// A temporary queue, which is deleted with the link.
     temporary_queue: Option<Arc<Queue>>,
-    /// The queue of a durable subscription. It is deleted if the link is closed, and stays if that is only detached.
+    /// The queue of a durable subscription. It is deleted if the link is closed, and stays if that
+    /// is only detached.
     durable_queue: Option<Arc<str>>,
 }
 
@@ -148,7 +150,8 @@ impl Session {
         Box::pin(self.close(end)).await
     }
 
-    /// Handles frames until the session or its connection ends. Returns whether the client has sent `end`, which needs a response.
+    /// Handles frames until the session or its connection ends. Returns whether the client has sent
+    /// `end`, which needs a response.
     async fn serve(&mut self, mailbox: &Mailbox<Option<Bytes>>) -> Result<bool, AmqpError> {
         while let Some(body) = poll_fn(|context| self.poll(context, mailbox)).await? {
             let mut reader = Reader(&body);
@@ -204,7 +207,9 @@ impl Session {
         Ok(())
     }
 
-    /// Stores the published messages, requeues the unsettled ones, and deletes temporary queues. `end` is the error that ends the session, or whether the client has sent `end`, which gets its response last.
+    /// Stores the published messages, requeues the unsettled ones, and deletes temporary queues.
+    /// `end` is the error that ends the session, or whether the client has sent `end`, which gets
+    /// its response last.
     async fn close(mut self, end: Result<bool, AmqpError>) -> Result<(), AmqpError> {
         if end.is_err() {
             self.setup.writer.close();
@@ -237,7 +242,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, reports their outcomes, and delivers. `None` means that the connection has ended.
+    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, reports
+    /// their outcomes, and delivers. `None` means that the connection has ended.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -260,7 +266,9 @@ impl Session {
         Poll::Pending
     }
 
-    /// Returns what becomes of the messages that a client has not settled when it closes in order. Qpid JMS settles all that its program has seen, so its other messages do not count as failed deliveries.
+    /// Returns what becomes of the messages that a client has not settled when it closes in order.
+    /// Qpid JMS settles all that its program has seen, so its other messages do not count as failed
+    /// deliveries.
     fn outcome_at_close(&self) -> Outcome {
         if self.setup.is_jms {
             Outcome::Release
@@ -279,7 +287,8 @@ impl Session {
         })
     }
 
-    /// Sends a `flow` frame with the session's windows and, given a `handle`, the delivery count and the credit of that link.
+    /// Sends a `flow` frame with the session's windows and, given a `handle`, the delivery count
+    /// and the credit of that link.
     fn send_flow(&self, handle: Option<u32>, kind: FlowKind) {
         let mut fields = Vec::from(
             [

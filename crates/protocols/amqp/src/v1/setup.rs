@@ -7,8 +7,8 @@ pub(super) struct ConnectionSetup {
     pub connection: crate::session::connection::VhostConnection,
     pub writer: ConnectionWriter,
     pub frame_bytes_max: usize,
-    /// The client is Qpid JMS. It settles all that its program has seen before it closes anything, so any other message was only
-    /// prefetched.
+    /// The client is Qpid JMS. It settles all that its program has seen before it closes anything,
+    /// so any other message was only prefetched.
     pub is_jms: bool,
     /// One permit for each byte of the responses of `/management` that may wait for credit.
     pub management_memory: std::sync::Arc<tokio::sync::Semaphore>,

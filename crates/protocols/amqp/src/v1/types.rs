@@ -1,4 +1,5 @@
-//! The type system of AMQP 1.0. Strings and bytes are views over their frame, and a list has no more items than its frame has bytes.
+//! The type system of AMQP 1.0. Strings and bytes are views over their frame, and a list has no
+//! more items than its frame has bytes.
 
 use fields::{Malformed, Reader};
 
@@ -56,7 +57,8 @@ fn decode_utf8(bytes: &[u8]) -> Result<&str, Malformed> {
     str::from_utf8(bytes).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
-/// Reads the bytes of an AMQP 1.0 value whose type `code` has been read. The code's upper four bits say how many there are: none, a fixed width, or a length of one or four bytes.
+/// Reads the bytes of an AMQP 1.0 value whose type `code` has been read. The code's upper four bits
+/// say how many there are: none, a fixed width, or a length of one or four bytes.
 fn read_content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malformed> {
     match code >> 4 {
         0x4 => Ok(&[]),
@@ -67,7 +69,8 @@ fn read_content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malfo
     }
 }
 
-/// Reads the descriptor that an AMQP 1.0 described value begins with, as a number. A symbolic descriptor is translated, and an unknown one gives `u64::MAX`.
+/// Reads the descriptor that an AMQP 1.0 described value begins with, as a number. A symbolic
+/// descriptor is translated, and an unknown one gives `u64::MAX`.
 pub(super) fn read_descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     // A zero byte, and then an unsigned long or a symbol.
     let (0, code @ (0x44 | 0x53 | 0x80 | 0xa3 | 0xb3)) = (reader.u8()?, reader.u8()?) else {
@@ -90,7 +93,8 @@ pub(super) fn read_descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed>
     })
 }
 
-/// Skips a value without parsing it. Returns its type code, which is 0 for a described value, and its content.
+/// Skips a value without parsing it. Returns its type code, which is 0 for a described value, and
+/// its content.
 pub(super) fn skip_value<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), Malformed> {
     let mut is_described = false;
     while reader.0.first() == Some(&0) {
@@ -110,7 +114,8 @@ impl<'a> Value<'a> {
         Value::read_nested(reader, DEPTH_MAX)
     }
 
-    /// Reads one value, with its descriptor if it begins with a zero byte. `depth` is the nesting that is still allowed.
+    /// Reads one value, with its descriptor if it begins with a zero byte. `depth` is the nesting
+    /// that is still allowed.
     fn read_nested(reader: &mut Reader<'a>, depth: usize) -> Result<Value<'a>, Malformed> {
         let depth = depth
             .checked_sub(1)
@@ -126,7 +131,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads an AMQP 1.0 value whose type `code` has been read already. `depth` is the nesting that is still allowed.
+    /// Reads an AMQP 1.0 value whose type `code` has been read already. `depth` is the nesting that
+    /// is still allowed.
     fn read_with_code(
         reader: &mut Reader<'a>,
         code: u8,
@@ -167,7 +173,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Reads the items of an AMQP 1.0 list, map or array from its content. `code` is its type code: bit 0x10 means a count of four bytes, and codes from 0xe0 on are arrays.
+    /// Reads the items of an AMQP 1.0 list, map or array from its content. `code` is its type code:
+    /// bit 0x10 means a count of four bytes, and codes from 0xe0 on are arrays.
     fn read_items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
         let reader = &mut Reader(bytes);
         let depth = depth
@@ -378,7 +385,8 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Writes an AMQP 1.0 list, map or array with the type `code` and `count` items, which `fill` appends. Its size is filled in afterwards.
+/// Writes an AMQP 1.0 list, map or array with the type `code` and `count` items, which `fill`
+/// appends. Its size is filled in afterwards.
 pub(super) fn put_compound(
     out: &mut Vec<u8>,
     code: u8,

@@ -158,7 +158,8 @@ fn a_purge_drops_the_dead_letters_of_a_strategy_without_an_exchange() {
     });
 }
 
-/// Replaces the policy of `jobs` by one without a strategy, and waits until the guarantee covers only the messages that exist.
+/// Replaces the policy of `jobs` by one without a strategy, and waits until the guarantee covers
+/// only the messages that exist.
 async fn end_guarantee(bench: &Bench) {
     set_policy(&bench.connection, json!({ "dead-letter-exchange": "" })).await;
 
@@ -196,7 +197,8 @@ async fn reject(bench: &mut Bench, tag: u64) {
     bench.receiver.flush().await.unwrap();
 }
 
-/// `events` rejects the delivery with a tag, and deletes the at-least-once policy of its queue. The queue has to outlast its `x-expires`.
+/// `events` rejects the delivery with a tag, and deletes the at-least-once policy of its queue. The
+/// queue has to outlast its `x-expires`.
 fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
@@ -350,7 +352,8 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
         }
         sleep(Duration::from_secs(1)).await;
 
-        // On a busy machine, the last attempt can begin so late that it stores the second dead letter too.
+        // On a busy machine, the last attempt can begin so late that it stores the second dead
+        // letter too.
         let is_kept = connection.has_queue("jobs");
         let is_stored = connection.count_messages(&full).await.unwrap().ready == 2;
         assert!(
@@ -440,7 +443,8 @@ async fn until_expired(sim: &Sim, bench: &Bench) {
     }
 }
 
-/// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that its key names, and expires after 200 ms.
+/// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that
+/// its key names, and expires after 200 ms.
 async fn declare_jobs(connection: &VhostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
     dead_letter_jobs(connection).await;
 
@@ -560,7 +564,8 @@ async fn append_with_age(
     open.close().await;
 }
 
-/// A queue with two partitions reaches its `x-expires` while an unroutable dead letter waits in `partition`.
+/// A queue with two partitions reaches its `x-expires` while an unroutable dead letter waits in
+/// `partition`.
 fn expire_with_letter_in(partition: i32) {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
@@ -647,7 +652,8 @@ fn a_partition_that_keeps_the_queue_lets_no_other_exceed_the_limit_of_a_dead_let
         sim.clock.advance(Duration::from_millis(300));
         sleep(Duration::from_secs(1)).await;
 
-        // A dead letter of partition 0 waits for room, also beyond the dispatcher's tick of five seconds.
+        // A dead letter of partition 0 waits for room, also beyond the dispatcher's tick of five
+        // seconds.
         append_with_age(&connection, &jobs, 0, "full", TTL_MS).await;
         sleep(Duration::from_secs(7)).await;
         assert_eq!(connection.count_messages(&full).await.unwrap().ready, 1);

@@ -1,6 +1,7 @@
 //! The requests of a connection whose replies are not in the send queue yet, in order.
 //!
-//! Invariant: only the last one can block all later requests (see [`ParkedRequest::allows_produce_pipelining`]).
+//! Invariant: only the last one can block all later requests (see
+//! [`ParkedRequest::allows_produce_pipelining`]).
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
@@ -33,7 +34,9 @@ impl Pipeline {
         self.in_flight.is_empty()
     }
 
-    /// Whether the connection may dispatch its next request, whose key is `api_key` once that has arrived. Only Produce requests may run while earlier ones still wait for their response, and only if those allow it.
+    /// Whether the connection may dispatch its next request, whose key is `api_key` once that has
+    /// arrived. Only Produce requests may run while earlier ones still wait for their response, and
+    /// only if those allow it.
     pub(super) fn can_dispatch(&self, api_key: Option<i16>) -> bool {
         match self.in_flight.back() {
             None => true,
@@ -60,7 +63,8 @@ impl Pipeline {
         self.in_flight.push_back(InFlight::Ready(response));
     }
 
-    /// Removes and returns the response to the oldest request, once it is ready. `None` if the pipeline is empty.
+    /// Removes and returns the response to the oldest request, once it is ready. `None` if the
+    /// pipeline is empty.
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<EncodedResponse>> {
         let response = match self.in_flight.front_mut() {
             None => {

@@ -1,9 +1,10 @@
-//! Decides when the timer of a connection ends it: it is idle, a partial frame does not progress, or
-//! the peer does not read its replies.
+//! Decides when the timer of a connection ends it: it is idle, a partial frame does not progress,
+//! or the peer does not read its replies.
 //!
-//! No I/O: the time is an argument. The clock is only read when the connection starts to wait and when
-//! the timer fires, so a request that is answered at once never reads it. A partial frame is only
-//! watched while the connection reads from the socket, as the peer cannot make progress otherwise.
+//! No I/O: the time is an argument. The clock is only read when the connection starts to wait and
+//! when the timer fires, so a request that is answered at once never reads it. A partial frame is
+//! only watched while the connection reads from the socket, as the peer cannot make progress
+//! otherwise.
 
 use std::time::Duration;
 
@@ -95,7 +96,9 @@ impl TimeoutMonitor {
         }
     }
 
-    /// Starts or stops tracking the progress of a partial request and of unread responses, when the connection's task goes to sleep. Returns the time until the next check if that is sooner than the one scheduled.
+    /// Starts or stops tracking the progress of a partial request and of unread responses, when the
+    /// connection's task goes to sleep. Returns the time until the next check if that is sooner
+    /// than the one scheduled.
     pub(super) fn on_sleep(
         &mut self,
         now: impl Fn() -> Duration,
@@ -122,7 +125,8 @@ impl TimeoutMonitor {
         Some(interval)
     }
 
-    /// How soon the progress of a partial request or of unread responses has to be checked. `holds_memory` says that the unread responses take memory that other connections may need.
+    /// How soon the progress of a partial request or of unread responses has to be checked.
+    /// `holds_memory` says that the unread responses take memory that other connections may need.
     fn required_interval(&self, holds_memory: bool) -> Duration {
         match (self.request_progress, self.response_progress) {
             (None, None) => Duration::MAX,
@@ -131,7 +135,9 @@ impl TimeoutMonitor {
         }
     }
 
-    /// Checks the connection's three timeouts: a request that stops arriving halfway, responses that the peer does not read, and idleness. Returns the time until the next check, or why the connection ends.
+    /// Checks the connection's three timeouts: a request that stops arriving halfway, responses
+    /// that the peer does not read, and idleness. Returns the time until the next check, or why the
+    /// connection ends.
     pub(super) fn check(&mut self, status: &ConnectionStatus) -> Result<Duration, CloseCause> {
         let now = status.now;
         if std::mem::take(&mut self.was_active) || status.has_parked_request {
@@ -147,7 +153,8 @@ impl TimeoutMonitor {
         }
 
         let until_idle = status.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
-        // The memory budget does not count the first `FREE_OUTPUT_BYTES` of a connection's responses.
+        // The memory budget does not count the first `FREE_OUTPUT_BYTES` of a connection's
+        // responses.
         let holds_memory = status.unsent_bytes > FREE_OUTPUT_BYTES;
         self.check_interval = self.required_interval(holds_memory);
         Ok(match self.request_progress {
@@ -160,7 +167,8 @@ impl TimeoutMonitor {
         })
     }
 
-    /// Fails if too few bytes of a partial request have arrived in the last `FRAME_PROGRESS_PERIOD`. Otherwise starts the next period once this one is over.
+    /// Fails if too few bytes of a partial request have arrived in the last
+    /// `FRAME_PROGRESS_PERIOD`. Otherwise starts the next period once this one is over.
     fn check_request_progress(&mut self, status: &ConnectionStatus) -> Result<(), CloseCause> {
         let Some(frame) = &mut self.request_progress else {
             return Ok(());
@@ -182,7 +190,8 @@ impl TimeoutMonitor {
         Ok(())
     }
 
-    /// Fails if the peer has read nothing of its responses for too long. The limit is shorter if they take memory while the broker is short of it.
+    /// Fails if the peer has read nothing of its responses for too long. The limit is shorter if
+    /// they take memory while the broker is short of it.
     fn check_response_progress(&mut self, status: &ConnectionStatus) -> Result<(), CloseCause> {
         let Some(progress) = &mut self.response_progress else {
             return Ok(());

@@ -20,7 +20,8 @@ use crate::server_state::ServerState;
 /// The first version that knows `ProducerFenced`.
 const PRODUCER_FENCED_SINCE: i16 = 2;
 
-/// Adds the group's partition of the offsets topic to a transaction, so that the producer can commit offsets in it.
+/// Adds the group's partition of the offsets topic to a transaction, so that the producer can
+/// commit offsets in it.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

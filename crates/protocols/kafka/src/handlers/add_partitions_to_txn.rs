@@ -1,8 +1,9 @@
 //! AddPartitionsToTxn (24), versions 0 to 5: makes partitions part of a transaction.
 //!
 //! Clients use versions 0 to 3. If one partition does not exist, none is added: the others get
-//! OperationNotAttempted. Leaders of partitions use versions 4 and 5 before they append the first records of
-//! a transaction (KIP-890): they add the partition, or with `verify_only` ask whether the client has.
+//! OperationNotAttempted. Leaders of partitions use versions 4 and 5 before they append the first
+//! records of a transaction (KIP-890): they add the partition, or with `verify_only` ask whether
+//! the client has.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ const PRODUCER_FENCED_SINCE: i16 = 2;
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 5;
 
-/// Adds partitions to a producer's transaction. Clients send the versions before `BATCHED_SINCE`. Partition leaders send the later ones, for several transactions at once (KIP-890).
+/// Adds partitions to a producer's transaction. Clients send the versions before `BATCHED_SINCE`.
+/// Partition leaders send the later ones, for several transactions at once (KIP-890).
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -99,7 +101,8 @@ fn deep_copy_transaction(
     }
 }
 
-/// If some requested partitions do not exist, returns the results that reject the whole request: the existing partitions get `OperationNotAttempted`. `None` if all exist.
+/// If some requested partitions do not exist, returns the results that reject the whole request:
+/// the existing partitions get `OperationNotAttempted`. `None` if all exist.
 fn reject_if_partitions_missing(
     broker: &Broker,
     topics: &[AddPartitionsToTxnTopic],
@@ -126,7 +129,8 @@ fn reject_if_partitions_missing(
     }))
 }
 
-/// Adds the partitions of one transaction at its coordinator, or only verifies that they are part of it (KIP-890). Returns a result for each partition.
+/// Adds the partitions of one transaction at its coordinator, or only verifies that they are part
+/// of it (KIP-890). Returns a result for each partition.
 async fn add_partitions(
     broker: &Broker,
     context: &RequestContext,
@@ -154,7 +158,8 @@ async fn add_partitions(
             epoch: ProducerEpoch(transaction.producer_epoch),
         },
         partitions,
-        // A leader only verifies for clients that add partitions themselves, which use the old transaction protocol.
+        // A leader only verifies for clients that add partitions themselves, which use the old
+        // transaction protocol.
         version: if verify_only {
             TRANSACTION_V0
         } else {

@@ -14,7 +14,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Changes the quotas of each entity in the request, or only validates the changes. Each entity has its own result.
+/// Changes the quotas of each entity in the request, or only validates the changes. Each entity has
+/// its own result.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

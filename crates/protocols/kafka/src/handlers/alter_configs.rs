@@ -22,7 +22,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Replaces all configs of each resource, or only validates them. A resource that is named twice is rejected.
+/// Replaces all configs of each resource, or only validates them. A resource that is named twice is
+/// rejected.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,5 +1,5 @@
-//! AlterPartitionReassignments (45), versions 0 to 1: begins and cancels moves of partitions to other brokers
-//! (KIP-455, KIP-860).
+//! AlterPartitionReassignments (45), versions 0 to 1: begins and cancels moves of partitions to
+//! other brokers (KIP-455, KIP-860).
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Starts or cancels the reassignment of each requested partition, and returns their results in the order of the request.
+/// Starts or cancels the reassignment of each requested partition, and returns their results in the
+/// order of the request.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -53,7 +54,8 @@ pub(crate) fn handle(
         let error_code = outcome.error_code().number();
         let error_message = outcome.as_ref().err().and_then(to_error_message);
 
-        // The Java client reports a top-level error only for the partitions in the response, so repeat it for each.
+        // The Java client reports a top-level error only for the partitions in the response, so
+        // repeat it for each.
         let top_level_errors = std::iter::repeat((error_code, error_message.clone()));
         let results = outcome.unwrap_or_default().into_iter();
         let mut results = results

@@ -1,8 +1,9 @@
-//! AlterReplicaLogDirs (34), versions 1 to 2: moves replicas between the log directories of this broker
-//! (KIP-113).
+//! AlterReplicaLogDirs (34), versions 1 to 2: moves replicas between the log directories of this
+//! broker (KIP-113).
 //!
-//! The answer says that the move has begun; DescribeLogDirs shows its progress. A replica that this broker does
-//! not have yet is rejected and not remembered. Kafka's tool asks again until it is there.
+//! The answer says that the move has begun; DescribeLogDirs shows its progress. A replica that this
+//! broker does not have yet is rejected and not remembered. Kafka's tool asks again until it is
+//! there.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Starts to move replicas to other log directories of this broker, and responds once the planned moves are saved.
+/// Starts to move replicas to other log directories of this broker, and responds once the planned
+/// moves are saved.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

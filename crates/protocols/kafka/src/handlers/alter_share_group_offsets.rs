@@ -19,7 +19,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Resets a share group's start offsets in the requested partitions. An unknown partition gets its own error. The broker calls a share partition a queue.
+/// Resets a share group's start offsets in the requested partitions. An unknown partition gets its
+/// own error. The broker calls a share partition a queue.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -26,7 +26,8 @@ struct Alteration<'a> {
     upsertion: Option<&'a ScramCredentialUpsertion>,
 }
 
-/// Sets and deletes SCRAM credentials, with one result for each user. `ends_logins` is Walser's extension, which also closes the existing sessions of a user whose password is set.
+/// Sets and deletes SCRAM credentials, with one result for each user. `ends_logins` is Walser's
+/// extension, which also closes the existing sessions of a user whose password is set.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -100,7 +101,8 @@ fn alterations_by_user(
     alterations
 }
 
-/// The hash algorithm of the credential that `alteration` is about, or `None` if the mechanism is unknown. A credential that was imported from another system can only be deleted.
+/// The hash algorithm of the credential that `alteration` is about, or `None` if the mechanism is
+/// unknown. A credential that was imported from another system can only be deleted.
 fn mechanism_hash(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<ScramHash> {
     let deletes_import = alteration.mechanism == ScramHash::Imported as i8
         && alteration.upsertion.is_none()
@@ -116,7 +118,8 @@ fn has_imported_credential(broker: &Broker, user: &str) -> bool {
         .is_some_and(|credentials| credentials.contains_key(&ScramHash::Imported))
 }
 
-/// Converts the SCRAM alterations of one user into validated changes of the access policy, or into the user's error. With `ends_logins`, setting a password also ends the user's existing sessions.
+/// Converts the SCRAM alterations of one user into validated changes of the access policy, or into
+/// the user's error. With `ends_logins`, setting a password also ends the user's existing sessions.
 fn parse_credential_changes(
     broker: &Broker,
     user: &str,
@@ -160,7 +163,8 @@ fn parse_credential_changes(
             .iter()
             .any(|alteration| alteration.upsertion.is_some())
     {
-        // A new random value for the user invalidates all sessions that were opened under the old one.
+        // A new random value for the user invalidates all sessions that were opened under the old
+        // one.
         changes.push(PolicyChange::EndLogins(
             user.to_owned(),
             broker.env().random.next_u64(),

@@ -4,7 +4,8 @@
 //! otherwise (KAFKA-18659). The response header is version 0 in every version.
 //!
 //! Features are named as Kafka does, which leaves out those that can only be at level 0. The Java
-//! producer raises its epoch with each transaction (KIP-890) if `transaction.version` is at level 2.
+//! producer raises its epoch with each transaction (KIP-890) if `transaction.version` is at
+//! level 2.
 
 use std::ops::RangeInclusive;
 
@@ -26,7 +27,8 @@ pub(crate) struct ServedApi {
     pub(crate) versions: RangeInclusive<i16>,
 }
 
-/// Builds the ApiVersions response with the supported APIs and features. It has an error if the client's software name is invalid, or if the client expects another cluster or node.
+/// Builds the ApiVersions response with the supported APIs and features. It has an error if the
+/// client's software name is invalid, or if the client expects another cluster or node.
 pub(crate) fn build_response(
     server: &ServerState,
     version: i16,
@@ -40,7 +42,8 @@ pub(crate) fn build_response(
     }
 
     let image = server.broker.image();
-    // A client may name the cluster and node that it means to reach, in case another node has taken over the address (KIP-1242).
+    // A client may name the cluster and node that it means to reach, in case another node has taken
+    // over the address (KIP-1242).
     match (request.cluster_id.as_deref(), request.node_id) {
         (None, -1) => {}
         (None, _) | (_, -1) => return invalid_request_response(),
@@ -59,7 +62,8 @@ pub(crate) fn build_response(
         max_version_level: feature.level(&image),
         min_version_level: feature.level(&image),
     });
-    // Walser's own clients learn from this pseudo-feature that the broker is Walser, and what it supports.
+    // Walser's own clients learn from this pseudo-feature that the broker is Walser, and what it
+    // supports.
     let walser_feature = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
         max_version_level: broker::read::STORED_ISOLATION_FEATURE_LEVEL,
@@ -107,7 +111,8 @@ fn error_response(error: ErrorCode) -> ApiVersionsResponse {
 
 /// The APIs and versions to advertise to clients, sorted by key.
 fn advertised_apis(served_apis: &[ServedApi]) -> Vec<ApiVersion> {
-    // Envelope is internal. Produce is advertised from version 0, or older librdkafka stops compressing (KAFKA-18659).
+    // Envelope is internal. Produce is advertised from version 0, or older librdkafka stops
+    // compressing (KAFKA-18659).
     let for_clients = served_apis.iter().filter(|api| api.key != ApiKey::Envelope);
     let mut keys: Vec<ApiVersion> = for_clients
         .map(|api| ApiVersion {

@@ -1,6 +1,7 @@
 //! Brokers as responses show them: id, host and port.
 //!
-//! A client gets the endpoints of the listener that it connected to, because it may not reach another one. A broker without an endpoint of that name is shown with its first endpoint.
+//! A client gets the endpoints of the listener that it connected to, because it may not reach
+//! another one. A broker without an endpoint of that name is shown with its first endpoint.
 
 use broker::{BrokerImage, Image, NodeId};
 use wire::Str;
@@ -33,8 +34,8 @@ pub(super) fn alive(image: &Image, listener_name: &str) -> Vec<BrokerEndpoint> {
         .collect()
 }
 
-/// The brokers that a client should know: those that are alive, or all while the whole cluster stops. After an
-/// empty list, librdkafka forgets every address and never connects again.
+/// The brokers that a client should know: those that are alive, or all while the whole cluster
+/// stops. After an empty list, librdkafka forgets every address and never connects again.
 pub(super) fn advertised(image: &Image, listener_name: &str) -> Vec<BrokerEndpoint> {
     let alive = alive(image, listener_name);
     if alive.is_empty() {
@@ -52,8 +53,8 @@ pub(super) fn find_alive(image: &Image, listener_name: &str, id: NodeId) -> Opti
         .and_then(|broker| endpoint_of(broker, listener_name))
 }
 
-/// The broker that clients send changes of the cluster to. Any broker accepts them. Prefers the leader
-/// of the quorum, which saves a hop.
+/// The broker that clients send changes of the cluster to. Any broker accepts them. Prefers the
+/// leader of the quorum, which saves a hop.
 pub(super) fn controller_id(image: &Image) -> i32 {
     let leader = image.controller().filter(|leader| image.is_alive(*leader));
     let any_alive_broker = || {
@@ -67,7 +68,8 @@ pub(super) fn controller_id(image: &Image) -> i32 {
         .map_or(NO_BROKER_ID, |id| id.0)
 }
 
-/// A broker with its endpoint for the listener `listener_name`, or else its first one. `None` if it has no endpoint.
+/// A broker with its endpoint for the listener `listener_name`, or else its first one. `None` if it
+/// has no endpoint.
 fn endpoint_of(broker: &BrokerImage, listener_name: &str) -> Option<BrokerEndpoint> {
     let on_listener = broker
         .endpoints

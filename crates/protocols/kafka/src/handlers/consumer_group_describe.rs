@@ -1,4 +1,5 @@
-//! ConsumerGroupDescribe (69), versions 0 to 1: state, members and targets of consumer groups (KIP-848).
+//! ConsumerGroupDescribe (69), versions 0 to 1: state, members and targets of consumer groups
+//! (KIP-848).
 //!
 //! A group of another type gets GroupIdNotFound. Clients then try DescribeGroups.
 
@@ -42,7 +43,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Converts a member's description for the response. Its type is 0 if it uses the classic protocol, and otherwise 1.
+/// Converts a member's description for the response. Its type is 0 if it uses the classic protocol,
+/// and otherwise 1.
 fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
     let profile = &member.profile;
     Member {

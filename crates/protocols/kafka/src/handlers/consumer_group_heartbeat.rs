@@ -1,4 +1,5 @@
-//! ConsumerGroupHeartbeat (68), versions 0 to 1: joins, stays in or leaves a consumer group (KIP-848).
+//! ConsumerGroupHeartbeat (68), versions 0 to 1: joins, stays in or leaves a consumer group
+//! (KIP-848).
 //!
 //! Version 1 adds regular expressions. In version 0 a member may let the broker generate its id.
 //!
@@ -22,7 +23,9 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Passes a member's heartbeat to the group coordinator (KIP-848), and responds with the member's epoch and any new assignment. In version 0, the broker generates the id of a joining member that sends none.
+/// Passes a member's heartbeat to the group coordinator (KIP-848), and responds with the member's
+/// epoch and any new assignment. In version 0, the broker generates the id of a joining member that
+/// sends none.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

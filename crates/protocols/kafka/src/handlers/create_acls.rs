@@ -52,7 +52,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Converts a filter that has an exact value in every field into the ACL that it selects. `None` for any other filter.
+/// Converts a filter that has an exact value in every field into the ACL that it selects. `None`
+/// for any other filter.
 fn to_exact_acl(filter: AclFilter) -> Option<Acl> {
     Some(Acl {
         kind: filter.kind?,

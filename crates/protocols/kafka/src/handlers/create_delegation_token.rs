@@ -1,4 +1,5 @@
-//! CreateDelegationToken (38), versions 1 to 3: a token for the caller, or for another user (KIP-48, KIP-373).
+//! CreateDelegationToken (38), versions 1 to 3: a token for the caller, or for another user
+//! (KIP-48, KIP-373).
 
 use std::sync::Arc;
 

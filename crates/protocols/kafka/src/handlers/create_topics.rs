@@ -1,8 +1,9 @@
 //! CreateTopics (19), versions 2 to 7.
 //!
-//! As in Kafka, -1 partitions or replicas means the broker's default in every version (clients send it from version 4). A name
-//! that occurs twice gets one error. Whether a topic exists is checked before anything else, its settings included. From version
-//! 5 the response has the topic's settings, also if it was only validated (KIP-525). Version 7 adds its id (KIP-516).
+//! As in Kafka, -1 partitions or replicas means the broker's default in every version (clients send
+//! it from version 4). A name that occurs twice gets one error. Whether a topic exists is checked
+//! before anything else, its settings included. From version 5 the response has the topic's
+//! settings, also if it was only validated (KIP-525). Version 7 adds its id (KIP-516).
 //!
 //! Gap: the timeout is ignored, because a creation takes only as long as one write of the metadata.
 
@@ -23,7 +24,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// The first version whose response has the partition count, replication factor and settings of a topic.
+/// The first version whose response has the partition count, replication factor and settings of a
+/// topic.
 const DETAILS_SINCE: i16 = 5;
 
 /// The topic in which Kafka stores its metadata. Nobody may create a topic with this name.
@@ -91,7 +93,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Converts one topic of the request for the controller. Fails if a setting has no value, or if the assignments are invalid.
+/// Converts one topic of the request for the controller. Fails if a setting has no value, or if the
+/// assignments are invalid.
 fn parse_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     let mut configs = BTreeMap::new();
     let mut null_keys = Vec::new();
@@ -121,7 +124,8 @@ fn parse_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     })
 }
 
-/// The manually assigned replicas of each partition. Fails if the request also gives counts, or names a partition twice.
+/// The manually assigned replicas of each partition. Fails if the request also gives counts, or
+/// names a partition twice.
 fn parse_assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, ApiError> {
     let mut by_partition = BTreeMap::new();
     if topic.assignments.is_empty() {
@@ -157,7 +161,8 @@ fn parse_assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, 
     Ok(by_partition)
 }
 
-/// The result for a created topic from version 5 on, with its partition count, replication factor and effective configs (KIP-525).
+/// The result for a created topic from version 5 on, with its partition count, replication factor
+/// and effective configs (KIP-525).
 fn detailed_result(
     created: &CreatedTopic,
     overrides: &BTreeMap<String, String>,

@@ -1,5 +1,5 @@
-//! DeleteAcls (31), versions 1 to 3: removes the ACLs that filters select. The response lists each ACL under the first filter
-//! that matches.
+//! DeleteAcls (31), versions 1 to 3: removes the ACLs that filters select. The response lists each
+//! ACL under the first filter that matches.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Deletes the ACLs that each filter selects, and lists them. An ACL that several filters select is listed under the first.
+/// Deletes the ACLs that each filter selects, and lists them. An ACL that several filters select is
+/// listed under the first.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -43,7 +44,8 @@ pub(crate) fn handle(
 
     let filters: Vec<_> = filters.collect();
     Reply::later(async move {
-        // Read the newest policy, so that an ACL that was just added through another node does not survive.
+        // Read the newest policy, so that an ACL that was just added through another node does not
+        // survive.
         let policy = broker
             .accounts()
             .newest_policy()

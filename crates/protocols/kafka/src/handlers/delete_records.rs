@@ -1,10 +1,12 @@
 //! DeleteRecords (21), versions 0 to 2: raises the log start offset of partitions.
 //!
-//! The offset -1 means the high watermark, and an offset above that gets OffsetOutOfRange. A topic whose cleanup.policy is only
-//! `compact` gets PolicyViolation, and an internal topic InvalidTopicException. The new log start offset is on stable storage
-//! before the response is sent.
+//! The offset -1 means the high watermark, and an offset above that gets OffsetOutOfRange. A topic
+//! whose cleanup.policy is only `compact` gets PolicyViolation, and an internal topic
+//! InvalidTopicException. The new log start offset is on stable storage before the response is
+//! sent.
 //!
-//! Gap: the low watermark is the log start offset of this replica alone, and the timeout is ignored.
+//! Gap: the low watermark is the log start offset of this replica alone, and the timeout is
+//! ignored.
 
 use std::sync::Arc;
 
@@ -25,7 +27,8 @@ use crate::server_state::ServerState;
 /// The offset in a request that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-/// Deletes the requested records on a thread that may block, and responds with the new log start offsets.
+/// Deletes the requested records on a thread that may block, and responds with the new log start
+/// offsets.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -84,7 +87,8 @@ fn delete_all_partitions(broker: &Broker, request: DeleteRecordsRequest) -> Dele
     }
 }
 
-/// Deletes a partition's records below `offset`, and returns the new log start offset. Fails unless `policy_allows_delete`, which comes from the topic's `cleanup.policy`.
+/// Deletes a partition's records below `offset`, and returns the new log start offset. Fails unless
+/// `policy_allows_delete`, which comes from the topic's `cleanup.policy`.
 fn delete_partition_records(
     broker: &Broker,
     partition: Result<Arc<Partition>, PartitionError>,
@@ -97,7 +101,8 @@ fn delete_partition_records(
     }
 
     let before_offset = (offset != HIGH_WATERMARK).then_some(Offset(offset));
-    // The service for delayed delivery goes first, as it may object to deleting records that it has not delivered yet.
+    // The service for delayed delivery goes first, as it may object to deleting records that it has
+    // not delivered yet.
     broker
         .drivers()
         .delays

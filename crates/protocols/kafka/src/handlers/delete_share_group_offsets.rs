@@ -1,4 +1,5 @@
-//! DeleteShareGroupOffsets (92), version 0: deletes a share group's offsets for some topics. The group must have no members.
+//! DeleteShareGroupOffsets (92), version 0: deletes a share group's offsets for some topics. The
+//! group must have no members.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Deletes a share group's offsets and delivery state for the requested topics. The broker calls a share partition a queue.
+/// Deletes a share group's offsets and delivery state for the requested topics. The broker calls a
+/// share partition a queue.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

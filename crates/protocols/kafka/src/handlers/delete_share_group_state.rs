@@ -10,7 +10,8 @@ use wire::messages::delete_share_group_state::{
 
 super::share_state::handler!(Delete: DeleteShareGroupStateRequest => DeleteShareGroupStateResponse, DeleteStateResult);
 
-/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it
+/// is invalid.
 fn parse_partition(state: QueueState, _: &PartitionData) -> Option<QueueState> {
     Some(state)
 }

@@ -1,7 +1,8 @@
 //! DeleteTopics (20), versions 1 to 6.
 //!
-//! From version 6 each topic is given either by name or by id (KIP-516). A name or id that occurs twice gets one error, and its
-//! topic is not deleted. A topic that is given once by name and once by id is deleted once.
+//! From version 6 each topic is given either by name or by id (KIP-516). A name or id that occurs
+//! twice gets one error, and its topic is not deleted. A topic that is given once by name and once
+//! by id is deleted once.
 //!
 //! Gap: the timeout is ignored, because a deletion takes only as long as one write of the metadata.
 
@@ -102,8 +103,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Returns the topic names and ids that occur exactly once in the request. Adds errors to `results` for duplicates, and for
-/// entries that have both a name and an id, or neither.
+/// Returns the topic names and ids that occur exactly once in the request. Adds errors to `results`
+/// for duplicates, and for entries that have both a name and an id, or neither.
 fn unique_identifiers(
     version: i16,
     request: DeleteTopicsRequest,
@@ -159,7 +160,8 @@ fn unique_identifiers(
     identifiers
 }
 
-/// Resolves names and ids to existing topics. Adds errors to `results` for unknown topics, and for a second reference to a topic.
+/// Resolves names and ids to existing topics. Adds errors to `results` for unknown topics, and for
+/// a second reference to a topic.
 fn resolve_topics(
     image: &Image,
     identifiers: Vec<TopicIdentifier>,

@@ -1,4 +1,5 @@
-//! DescribeClientQuotas (48), versions 0 and 1: the quotas of the entities that a filter selects (KIP-546).
+//! DescribeClientQuotas (48), versions 0 and 1: the quotas of the entities that a filter selects
+//! (KIP-546).
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
-/// Lists the quotas of the entities that match every component of the filter. A strict filter excludes entities with further parts.
+/// Lists the quotas of the entities that match every component of the filter. A strict filter
+/// excludes entities with further parts.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,9 +1,11 @@
-//! DescribeCluster (60), versions 0 to 2: the cluster's id, its controller and its brokers (KIP-700).
+//! DescribeCluster (60), versions 0 to 2: the cluster's id, its controller and its brokers
+//! (KIP-700).
 //!
 //! Requests for controllers (endpoint type 2, KIP-919) get MismatchedEndpointType, as from Kafka's
 //! brokers. From version 2 the response includes fenced brokers on request (KIP-1073).
 //!
-//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that the client may not perform.
+//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that
+//! the client may not perform.
 
 use std::sync::Arc;
 
@@ -23,7 +25,8 @@ use crate::server_state::ServerState;
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-/// Responds with the cluster's id, its controller, and its brokers with their endpoints for the client's listener.
+/// Responds with the cluster's id, its controller, and its brokers with their endpoints for the
+/// client's listener.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,9 +1,11 @@
-//! DescribeConfigs (32), versions 1 to 4: the settings of topics, groups and brokers, from the broker's registry of settings.
+//! DescribeConfigs (32), versions 1 to 4: the settings of topics, groups and brokers, from the
+//! broker's registry of settings.
 //!
-//! A null or empty list of keys means all keys. A broker describes only itself. The empty broker name means the settings that
-//! were changed at run time for all brokers.
+//! A null or empty list of keys means all keys. A broker describes only itself. The empty broker
+//! name means the settings that were changed at run time for all brokers.
 //!
-//! Gaps: loggers and client metrics (KIP-714) have no settings here. A valid request for them gets an empty list.
+//! Gaps: loggers and client metrics (KIP-714) have no settings here. A valid request for them gets
+//! an empty list.
 
 use std::sync::Arc;
 
@@ -53,7 +55,9 @@ pub(crate) fn handle(
     }))
 }
 
-/// All configs of one resource. Fails if the resource is invalid, is an unknown topic, or is another broker. Loggers and client metrics have no configs in Walser, so a valid request for them gets an empty list.
+/// All configs of one resource. Fails if the resource is invalid, is an unknown topic, or is
+/// another broker. Loggers and client metrics have no configs in Walser, so a valid request for
+/// them gets an empty list.
 fn describe_resource(
     broker: &Broker,
     resource_type: i8,
@@ -106,7 +110,8 @@ fn invalid_broker_id_error(name: &str) -> ApiError {
     ApiError::invalid_request(format!("Broker id must be an integer, but it is: {name}"))
 }
 
-/// The result for one resource: its error, or the configs that the request names. No keys means all configs.
+/// The result for one resource: its error, or the configs that the request names. No keys means all
+/// configs.
 fn resource_result(
     resource: DescribeConfigsResource,
     described: Result<Vec<DescribedConfig>, ApiError>,

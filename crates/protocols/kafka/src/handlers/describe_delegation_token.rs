@@ -16,7 +16,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Lists the delegation tokens that the caller may see. If the request names owners, only the tokens of those principals are listed.
+/// Lists the delegation tokens that the caller may see. If the request names owners, only the
+/// tokens of those principals are listed.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,11 +1,13 @@
 //! DescribeGroups (15), versions 0 to 6: state and members of classic groups.
 //!
-//! A group that does not exist has state `Dead`. From version 6 it also has the error GroupIdNotFound
-//! (KIP-1043).
+//! A group that does not exist has state `Dead`. From version 6 it also has the error
+//! GroupIdNotFound (KIP-1043).
 //!
-//! Unlike Kafka, it also describes consumer groups (KIP-848), so that older tools show their members.
+//! Unlike Kafka, it also describes consumer groups (KIP-848), so that older tools show their
+//! members.
 //!
-//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that the client may not perform.
+//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that
+//! the client may not perform.
 
 use std::sync::Arc;
 
@@ -25,7 +27,8 @@ use crate::server_state::ServerState;
 /// First version with an error for a group that does not exist.
 const NOT_FOUND_SINCE: i16 = 6;
 
-/// Asks the coordinator for the state and the members of each requested group, one group after another.
+/// Asks the coordinator for the state and the members of each requested group, one group after
+/// another.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -51,7 +54,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Converts a group's description for a response of this version. A group that does not exist has the state `Dead`, and is an error only from version 6 (KIP-1043).
+/// Converts a group's description for a response of this version. A group that does not exist has
+/// the state `Dead`, and is an error only from version 6 (KIP-1043).
 fn to_response_group(
     version: i16,
     group: GroupDescription,

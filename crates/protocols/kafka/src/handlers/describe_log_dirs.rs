@@ -1,9 +1,9 @@
 //! DescribeLogDirs (35), versions 1 to 5: the partitions in each log directory, and their sizes.
 //!
 //! Null topics mean all. Partitions that this broker does not have are left out. As in Kafka, sizes
-//! include segments and no indexes. A log directory that was missing at the start has an error and no
-//! partitions. One that failed later has an error and, unlike in Kafka, its partitions, which can still be
-//! read. A replica that is moving is also listed in its future directory (KIP-113).
+//! include segments and no indexes. A log directory that was missing at the start has an error and
+//! no partitions. One that failed later has an error and, unlike in Kafka, its partitions, which
+//! can still be read. A replica that is moving is also listed in its future directory (KIP-113).
 //!
 //! Gap: no log directory is cordoned (KIP-1066).
 
@@ -21,7 +21,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Describes this broker's log directories, each with the requested replicas, or all if the topic list is null. An offline directory gets an error.
+/// Describes this broker's log directories, each with the requested replicas, or all if the topic
+/// list is null. An offline directory gets an error.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -52,7 +53,8 @@ pub(crate) fn handle(
     }))
 }
 
-/// The result for one log directory, with its total and free space. It has an error if the directory has failed.
+/// The result for one log directory, with its total and free space. It has an error if the
+/// directory has failed.
 fn describe_log_dir(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsResult {
     let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let (mut error, total_bytes, usable_bytes) = match dir.space() {
@@ -99,7 +101,9 @@ fn requested_partitions_in_dir(
     })
 }
 
-/// Describes the replicas of `topic` that `is_requested` selects and that are in the log directory `storage`. Those that are moving there are listed as future replicas (KIP-113). `None` if there are none.
+/// Describes the replicas of `topic` that `is_requested` selects and that are in the log directory
+/// `storage`. Those that are moving there are listed as future replicas (KIP-113). `None` if there
+/// are none.
 fn describe_topic_in_dir(
     broker: &Broker,
     topic: &Topic,

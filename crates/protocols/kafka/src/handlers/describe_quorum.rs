@@ -1,5 +1,5 @@
-//! DescribeQuorum (55), versions 0 to 2: the metadata quorum, with its leader, voters and observers (KIP-595,
-//! KIP-836).
+//! DescribeQuorum (55), versions 0 to 2: the metadata quorum, with its leader, voters and observers
+//! (KIP-595, KIP-836).
 //!
 //! Any node answers, but only the leader knows how far the others have replicated the log.
 
@@ -25,7 +25,8 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The first version that names the addresses of the nodes.
 const NODES_SINCE: i16 = 2;
 
-/// Describes the metadata quorum as this node sees it. Any partition other than that of the metadata gets an error.
+/// Describes the metadata quorum as this node sees it. Any partition other than that of the
+/// metadata gets an error.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -67,7 +68,8 @@ pub(crate) fn handle(
     }))
 }
 
-/// Describes the Raft quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds. -1 stands for an unknown time or offset.
+/// Describes the Raft quorum as partition 0 of the metadata topic. `now` is the wall-clock time in
+/// milliseconds. -1 stands for an unknown time or offset.
 fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
     let to_replica_state = |to_replica_state: &MemberStatus| {
         let ago = to_replica_state

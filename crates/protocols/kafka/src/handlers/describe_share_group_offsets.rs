@@ -1,7 +1,7 @@
 //! DescribeShareGroupOffsets (90), versions 0 and 1: the start offsets and the lag of share groups.
 //!
-//! A partition that the group has not read, or that does not exist, has the start offset -1. The lag is -1
-//! while the partition's leader does not answer.
+//! A partition that the group has not read, or that does not exist, has the start offset -1. The
+//! lag is -1 while the partition's leader does not answer.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Describes the start offsets of each requested share group. A group that is named twice gets one result.
+/// Describes the start offsets of each requested share group. A group that is named twice gets one
+/// result.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -52,7 +53,9 @@ pub(crate) fn handle(
     })
 }
 
-/// The start offset and the lag of one share group in the requested partitions, or in all that it has if no topics are given. A requested partition without state has the start offset -1. The broker calls a share partition a queue.
+/// The start offset and the lag of one share group in the requested partitions, or in all that it
+/// has if no topics are given. A requested partition without state has the start offset -1. The
+/// broker calls a share partition a queue.
 async fn describe_group_offsets(
     broker: &Broker,
     group: &RequestedGroup,

@@ -1,7 +1,8 @@
 //! DescribeTopicPartitions (75), version 0: topics and partitions in pages (KIP-966).
 //!
 //! Topics are sorted by name. A page has as many partitions as the client and the broker allow, and
-//! names the start of the next page. Topics that do not exist are only listed if the request named them.
+//! names the start of the next page. Topics that do not exist are only listed if the request named
+//! them.
 //!
 //! Gap: the list of last known eligible replicas is always empty.
 
@@ -34,7 +35,8 @@ struct Page<'a> {
     next_cursor: Option<Cursor>,
 }
 
-/// Responds with one page of partitions, sorted by topic name, and a cursor if more follow. A request without topics means all that the client may describe.
+/// Responds with one page of partitions, sorted by topic name, and a cursor if more follow. A
+/// request without topics means all that the client may describe.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -93,7 +95,8 @@ pub(crate) fn handle(
     Reply::Now(context.encode_response(&response))
 }
 
-/// Checks that the cursor, if there is one, names a requested topic and a partition that is not negative.
+/// Checks that the cursor, if there is one, names a requested topic and a partition that is not
+/// negative.
 fn check_cursor(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCode> {
     let Some(cursor) = &request.cursor else {
         return Ok(());
@@ -110,7 +113,8 @@ fn check_cursor(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCod
 }
 
 impl Page<'_> {
-    /// Adds as many partitions of a topic as fit into the response page, and sets the next cursor if some do not. Returns whether the caller may go on with the next topic.
+    /// Adds as many partitions of a topic as fit into the response page, and sets the next cursor
+    /// if some do not. Returns whether the caller may go on with the next topic.
     fn add_topic(&mut self, topic: &TopicImage) -> bool {
         if !self.check_space_for(&topic.name) {
             return false;
@@ -145,7 +149,8 @@ impl Page<'_> {
             topic_id: topic.id.0,
             is_internal: topic.internal,
             partitions,
-            // All operations are listed here. Authorization later removes those that the client may not perform.
+            // All operations are listed here. Authorization later removes those that the client may
+            // not perform.
             topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
         });
         self.next_cursor.is_none()
@@ -165,14 +170,16 @@ impl Page<'_> {
             error_code: error.number(),
             name: Some(Str::from(name)),
             is_internal: is_internal(name),
-            // All operations are listed here. Authorization later removes those that the client may not perform.
+            // All operations are listed here. Authorization later removes those that the client may
+            // not perform.
             topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
             ..DescribeTopicPartitionsResponseTopic::default()
         });
         true
     }
 
-    /// Whether the page has space for another topic. If not, sets the next cursor to the topic `name`.
+    /// Whether the page has space for another topic. If not, sets the next cursor to the topic
+    /// `name`.
     fn check_space_for(&mut self, name: &str) -> bool {
         if self.partitions_left == 0 {
             self.next_cursor = Some(Cursor {
@@ -184,7 +191,8 @@ impl Page<'_> {
     }
 }
 
-/// Describes one partition for the response: its leader, replicas, ISR and eligible leader replicas (KIP-966).
+/// Describes one partition for the response: its leader, replicas, ISR and eligible leader replicas
+/// (KIP-966).
 fn describe_partition(
     broker: &Broker,
     image: &Image,

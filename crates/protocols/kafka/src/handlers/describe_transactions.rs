@@ -1,4 +1,5 @@
-//! DescribeTransactions (65), version 0: the state of transactional ids that this broker coordinates.
+//! DescribeTransactions (65), version 0: the state of transactional ids that this broker
+//! coordinates.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Asks the coordinator for the state, the producer and the partitions of each requested transactional id.
+/// Asks the coordinator for the state, the producer and the partitions of each requested
+/// transactional id.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,4 +1,5 @@
-//! DescribeUserScramCredentials (50), version 0: users with their mechanisms, and nothing secret (KIP-554).
+//! DescribeUserScramCredentials (50), version 0: users with their mechanisms, and nothing secret
+//! (KIP-554).
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Lists the mechanisms and iteration counts of the requested users' credentials, or of all users if none is named.
+/// Lists the mechanisms and iteration counts of the requested users' credentials, or of all users
+/// if none is named.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

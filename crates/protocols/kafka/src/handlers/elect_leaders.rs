@@ -1,5 +1,5 @@
-//! ElectLeaders (43), versions 0 to 2: gives partitions their preferred leader, or any live one (KIP-183,
-//! KIP-460).
+//! ElectLeaders (43), versions 0 to 2: gives partitions their preferred leader, or any live one
+//! (KIP-183, KIP-460).
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ const UNCLEAN: i8 = 1;
 /// The first version with an error for the whole response.
 const TOP_LEVEL_ERROR_SINCE: i16 = 1;
 
-/// Holds a preferred or an unclean election for the requested partitions, or for all if the list is null.
+/// Holds a preferred or an unclean election for the requested partitions, or for all if the list is
+/// null.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,8 +1,8 @@
 //! EndTxn (26), versions 0 to 5: commits or aborts the transaction of a producer.
 //!
-//! The reply is sent as soon as the outcome is decided and stored. Until all partitions have their marker, the next
-//! transaction is rejected with ConcurrentTransactions, which clients retry. From version 5 the producer gets
-//! another epoch for its next transaction (KIP-890).
+//! The reply is sent as soon as the outcome is decided and stored. Until all partitions have their
+//! marker, the next transaction is rejected with ConcurrentTransactions, which clients retry. From
+//! version 5 the producer gets another epoch for its next transaction (KIP-890).
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ const EPOCH_BUMP_SINCE: i16 = 5;
 /// The first version that knows `ProducerFenced`.
 const PRODUCER_FENCED_SINCE: i16 = 2;
 
-/// Asks the coordinator to commit or abort a transaction, and responds with the producer's id and epoch after that.
+/// Asks the coordinator to commit or abort a transaction, and responds with the producer's id and
+/// epoch after that.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -66,7 +67,8 @@ pub(crate) fn handle(
                 producer_epoch: producer.epoch.0,
                 ..EndTxnResponse::default()
             },
-            // Older clients abort after this error, and go on with a new epoch. For newer ones it is fatal.
+            // Older clients abort after this error, and go on with a new epoch. For newer ones it
+            // is fatal.
             TransactionReply::End(Err(TransactionError::Abortable)) if context.version < 4 => {
                 EndTxnResponse {
                     error_code: wire::ErrorCode::InvalidProducerIdMapping.number(),

@@ -1,8 +1,9 @@
 //! Envelope (58), version 0: opens a link or a replication stream between nodes.
 //!
-//! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand, so it is served only on the
-//! listener for nodes, and is not advertised to clients. The exception is the command line: on any listener, it uses this API to
-//! ask about recovery ([`broker::questions`]) and to send its administrative requests.
+//! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand, so
+//! it is served only on the listener for nodes, and is not advertised to clients. The exception is
+//! the command line: on any listener, it uses this API to ask about recovery
+//! ([`broker::questions`]) and to send its administrative requests.
 
 use std::sync::Arc;
 
@@ -16,7 +17,9 @@ use crate::server_state::ServerState;
 
 /// Handles Envelope, in which Walser carries its internal protocols.
 ///
-/// Any listener serves the command line's admin requests, and its queries about recovering a cluster. Only the inter-node listener serves messages between nodes, and requests to switch the connection to a replication stream or to a link for RPCs.
+/// Any listener serves the command line's admin requests, and its queries about recovering a
+/// cluster. Only the inter-node listener serves messages between nodes, and requests to switch the
+/// connection to a replication stream or to a link for RPCs.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -59,7 +62,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Turns the connection into a replication stream to the follower that sent the handshake `hello`. Responds with `StaleBrokerEpoch` if the replicator rejects it.
+/// Turns the connection into a replication stream to the follower that sent the handshake `hello`.
+/// Responds with `StaleBrokerEpoch` if the replicator rejects it.
 fn open_replication_stream(server: &ServerState, context: &RequestContext, hello: &[u8]) -> Reply {
     let Some(follower) = server.broker.replicas().replicator.accept_stream(hello) else {
         let error_code = ErrorCode::StaleBrokerEpoch.number();

@@ -1,4 +1,5 @@
-//! ExpireDelegationToken (40), versions 1 and 2: ends a token after a period, or at once if that is negative.
+//! ExpireDelegationToken (40), versions 1 and 2: ends a token after a period, or at once if that is
+//! negative.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Sets when the token with the given HMAC expires, and responds with that time. A negative period expires it at once.
+/// Sets when the token with the given HMAC expires, and responds with that time. A negative period
+/// expires it at once.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,19 +1,20 @@
 //! Fetch (1), versions 4 to 18: reads record batches, with incremental sessions and long polls.
 //!
-//! The response has batches up to the high watermark. A fetch that finds less than
-//! `min_bytes` waits until its partitions have more, or until `max_wait_ms` is over. A batch that does not
-//! fit into the response counts as found, up to the limits of the request. The first partition with
-//! records returns at least one whole batch, whatever the limits are (KIP-74). If records have to be read
-//! from disk, the connection waits for them and its worker does not.
+//! The response has batches up to the high watermark. A fetch that finds less than `min_bytes`
+//! waits until its partitions have more, or until `max_wait_ms` is over. A batch that does not fit
+//! into the response counts as found, up to the limits of the request. The first partition with
+//! records returns at least one whole batch, whatever the limits are (KIP-74). If records have to
+//! be read from disk, the connection waits for them and its worker does not.
 //!
 //! Followers do not fetch; see [`crate::follower_stream`]. A replica id in a request is ignored.
 //!
-//! A `read_committed` consumer gets the records before the first open transaction, and the list of aborted transactions.
+//! A `read_committed` consumer gets the records before the first open transaction, and the list of
+//! aborted transactions.
 //!
 //! A consumer that names its rack may read from a follower there ([`follower_reads`]).
 //!
-//! A consumer of records that are not in memory is paused as the I/O budget of their disk demands. An export over loopback gets
-//! its pause as a throttle time.
+//! A consumer of records that are not in memory is paused as the I/O budget of their disk demands.
+//! An export over loopback gets its pause as a throttle time.
 //!
 //! Gap: no diverging epochs for clients.
 
@@ -78,7 +79,9 @@ pub(super) fn record_topic_reads<'a>(broker: &Broker, topics: impl Iterator<Item
     }
 }
 
-/// Handles a consumer's Fetch. It responds at once if a first read without disk I/O finds enough data, or if the client does not want to wait. Otherwise it parks the request until there is enough or `max_wait_ms` has passed.
+/// Handles a consumer's Fetch. It responds at once if a first read without disk I/O finds enough
+/// data, or if the client does not want to wait. Otherwise it parks the request until there is
+/// enough or `max_wait_ms` has passed.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -87,7 +90,8 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let now = broker.env().clock.monotonic();
 
-    // The stored isolation level is Walser's extension for mirrors. It also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster permission.
+    // The stored isolation level is Walser's extension for mirrors. It also returns hidden records,
+    // of all producers, which consumers must not get yet. So it needs a cluster permission.
     if request.isolation_level == STORED_ISOLATION_LEVEL
         && let Some(authorizer) = &context.authorizer
         && let Err(error) = authorizer.check_cluster(Action::DescribeConfigs)
@@ -163,7 +167,8 @@ fn reject_request(context: &RequestContext, error: ErrorCode) -> Reply {
     Reply::Now(context.encode_response(&response))
 }
 
-/// Collects the size limits, the isolation level and the version-dependent options of a Fetch request. The broker's `fetch.max.bytes` caps the size.
+/// Collects the size limits, the isolation level and the version-dependent options of a Fetch
+/// request. The broker's `fetch.max.bytes` caps the size.
 fn fetch_params(broker: &Broker, version: i16, request: &FetchRequest) -> FetchParams {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     FetchParams {
@@ -180,9 +185,11 @@ fn fetch_params(broker: &Broker, version: i16, request: &FetchRequest) -> FetchP
     }
 }
 
-/// Sets an authorization error on the partitions that the principal may not read. Consecutive partitions of a topic are checked once.
+/// Sets an authorization error on the partitions that the principal may not read. Consecutive
+/// partitions of a topic are checked once.
 ///
-/// On a dead-letter topic, the principal may be allowed to read only the records from some source topics. Such a partition gets a filter.
+/// On a dead-letter topic, the principal may be allowed to read only the records from some source
+/// topics. Such a partition gets a filter.
 fn authorize_partitions(
     authorizer: &RequestAuthorizer,
     plan: &mut FetchPlan,
@@ -194,7 +201,8 @@ fn authorize_partitions(
         };
         let TopicKey { name, id } = &first.topic;
         let allowed = match isolation {
-            // This isolation level is for a mirror in another cluster, which needs every record. So a filter is not enough.
+            // This isolation level is for a mirror in another cluster, which needs every record. So
+            // a filter is not enough.
             Isolation::Stored => authorizer
                 .check_topic_or_id(Action::Read, name, *id)
                 .map(|()| None),
@@ -229,7 +237,9 @@ struct DelayedFetch {
 }
 
 impl DelayedFetch {
-    /// Completes a fetch whose first attempt needed the disk or found too little data: reads from disk, long-polls for up to `max_wait`, and loads the batches. Returns the attempt to respond with.
+    /// Completes a fetch whose first attempt needed the disk or found too little data: reads from
+    /// disk, long-polls for up to `max_wait`, and loads the batches. Returns the attempt to respond
+    /// with.
     async fn complete(
         &self,
         mut attempt: ReadAttempt,
@@ -244,7 +254,8 @@ impl DelayedFetch {
 
         let copy_max = copy_bytes_max(&self.broker);
         if !attempt.load_batches(copy_max, DiskWait::Never) {
-            // The batches have left the page cache since they were found, so read again on a thread that may block.
+            // The batches have left the page cache since they were found, so read again on a thread
+            // that may block.
             let broker = self.broker.clone();
             let plan = self.plan.clone();
             let params = self.params;
@@ -256,14 +267,16 @@ impl DelayedFetch {
             attempt = repeated.await?;
         }
 
-        // Reads from disk are throttled. Sleep only here, where the fetch holds none of the threads for disk reads, which followers need too.
+        // Reads from disk are throttled. Sleep only here, where the fetch holds none of the threads
+        // for disk reads, which followers need too.
         if !attempt.throttle_time.is_zero() {
             env::clock::sleep(attempt.throttle_time).await;
         }
         Ok(attempt)
     }
 
-    /// Reads all partitions of the fetch on this thread. If that would block on the disk, repeats the read on the thread pool for cold reads.
+    /// Reads all partitions of the fetch on this thread. If that would block on the disk, repeats
+    /// the read on the thread pool for cold reads.
     async fn read_partitions(&self) -> io::Result<ReadAttempt> {
         let params = self.params;
         let attempt = ReadAttempt::run(&self.broker, &self.plan, params, DiskWait::Never);
@@ -277,7 +290,9 @@ impl DelayedFetch {
         self.broker.cold_reads().run(read_from_disk).await
     }
 
-    /// Waits until the fetch has enough data to respond, or `max_wait` is over. `first` is the read attempt that found too little. It reads again whenever a high watermark advances or a download from tiered storage ends, and returns the last attempt.
+    /// Waits until the fetch has enough data to respond, or `max_wait` is over. `first` is the read
+    /// attempt that found too little. It reads again whenever a high watermark advances or a
+    /// download from tiered storage ends, and returns the last attempt.
     async fn long_poll(&self, first: ReadAttempt, max_wait: Duration) -> io::Result<ReadAttempt> {
         let mut watermarks = first.watermarks();
         let mut downloads = first.downloads();
@@ -296,7 +311,8 @@ impl DelayedFetch {
                 }
 
                 let attempt = self.read_partitions().await?;
-                // If more partitions are unknown than before, one was deleted meanwhile. Report that at once.
+                // If more partitions are unknown than before, one was deleted meanwhile. Report
+                // that at once.
                 if attempt.is_satisfied(self.params)
                     || attempt.unknown_partitions > unknown_partitions_before
                 {
@@ -315,7 +331,8 @@ impl DelayedFetch {
     }
 }
 
-/// Encodes the Fetch response from the batches that `attempt` has loaded. An incremental response leaves out unchanged partitions, and a partition that has moved names its new leader (KIP-951).
+/// Encodes the Fetch response from the batches that `attempt` has loaded. An incremental response
+/// leaves out unchanged partitions, and a partition that has moved names its new leader (KIP-951).
 fn encode_fetch_response(
     server: &ServerState,
     context: &RequestContext,
@@ -323,7 +340,8 @@ fn encode_fetch_response(
     attempt: ReadAttempt,
     params: FetchParams,
 ) -> EncodedResponse {
-    // `walser export` on this machine may write to the disks of the logs, so throttle it in favour of producers.
+    // `walser export` on this machine may write to the disks of the logs, so throttle it in favour
+    // of producers.
     let throttle_time =
         if is_local_export(context) && server.broker.config().log_background_percent_min < 100 {
             attempt.export_throttle_time(server.broker.env().clock.monotonic())
@@ -374,7 +392,8 @@ fn encode_fetch_response(
     context.encode_response_with_files(&response, &file_chunks)
 }
 
-/// Appends a partition to its topic's entry in a Fetch response, and adds that entry if it is missing.
+/// Appends a partition to its topic's entry in a Fetch response, and adds that entry if it is
+/// missing.
 fn add_partition(
     responses: &mut Vec<FetchableTopicResponse>,
     topic: &TopicKey,
@@ -384,7 +403,9 @@ fn add_partition(
         response.topic == topic.name && response.topic_id == topic.id
     };
 
-    // A fetch session rotates its partitions, so a response can start in the middle of a topic, whose other partitions then come last. They join the first entry, because some clients expect each topic once.
+    // A fetch session rotates its partitions, so a response can start in the middle of a topic,
+    // whose other partitions then come last. They join the first entry, because some clients expect
+    // each topic once.
     let existing = if responses.last().is_some_and(is_same_topic) {
         responses.last_mut()
     } else {
@@ -401,12 +422,14 @@ fn add_partition(
     }
 }
 
-/// Whether the client may be `walser export` on this machine, where its files may share a disk with the logs.
+/// Whether the client may be `walser export` on this machine, where its files may share a disk with
+/// the logs.
 fn is_local_export(context: &RequestContext) -> bool {
     context.client_id.as_deref() == Some(CLI_CLIENT_ID) && context.peer_address.ip().is_loopback()
 }
 
-/// Builds the Fetch response for one partition. Records that are sent straight from segment files are appended to `file_chunks`.
+/// Builds the Fetch response for one partition. Records that are sent straight from segment files
+/// are appended to `file_chunks`.
 fn partition_response(
     requested: &RequestedPartition,
     result: PartitionFetch,
@@ -449,7 +472,8 @@ fn partition_response(
     }
 }
 
-/// The response for a partition with an error. It has the high watermark and the log start offset if the log was found.
+/// The response for a partition with an error. It has the high watermark and the log start offset
+/// if the log was found.
 fn partition_error_response(
     requested: &RequestedPartition,
     log: Option<&Partition>,

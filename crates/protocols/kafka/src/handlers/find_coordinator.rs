@@ -1,10 +1,11 @@
-//! FindCoordinator (10), versions 0 to 6: returns the broker that coordinates a group or a transactional id.
+//! FindCoordinator (10), versions 0 to 6: returns the broker that coordinates a group or a
+//! transactional id.
 //!
-//! The first request creates the internal topic and waits for it. Kafka returns CoordinatorNotAvailable
-//! until the topic exists. An empty group id is valid.
+//! The first request creates the internal topic and waits for it. Kafka returns
+//! CoordinatorNotAvailable until the topic exists. An empty group id is valid.
 //!
-//! The key of a share partition (KIP-932) is `group:topicId:partition`. Unlike in Kafka, only its group
-//! decides which broker stores the state.
+//! The key of a share partition (KIP-932) is `group:topicId:partition`. Unlike in Kafka, only its
+//! group decides which broker stores the state.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ pub(crate) const GROUP: i8 = 0;
 pub(crate) const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
-/// Names the coordinator of each key. If the coordinators' internal topic is missing, it is created first.
+/// Names the coordinator of each key. If the coordinators' internal topic is missing, it is created
+/// first.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -103,7 +105,8 @@ fn coordinator_topic(key_type: i8, version: i16) -> Result<&'static str, ApiErro
     }
 }
 
-/// Finds the coordinator of each key: the leader of the key's partition in the internal `topic`, with its address on the client's listener.
+/// Finds the coordinator of each key: the leader of the key's partition in the internal `topic`,
+/// with its address on the client's listener.
 fn find_coordinators(
     broker: &Broker,
     listener_name: &str,

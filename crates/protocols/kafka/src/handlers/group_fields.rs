@@ -27,7 +27,8 @@ pub(super) fn to_wire_str(name: &str) -> Str {
     Str::from(name)
 }
 
-/// Checks the lengths of the group id, member id and instance id, which the coordinator would keep in memory.
+/// Checks the lengths of the group id, member id and instance id, which the coordinator would keep
+/// in memory.
 pub(super) fn check_id_lengths(
     group: &str,
     member: &str,

@@ -13,7 +13,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Passes the heartbeat of a classic group's member to the coordinator. After a success, the member is registered to be removed from its group if an operator ends this user's session.
+/// Passes the heartbeat of a classic group's member to the coordinator. After a success, the member
+/// is registered to be removed from its group if an operator ends this user's session.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs (44), versions 0 and 1: changes single settings of a resource (KIP-339).
 //!
-//! Each resource is changed as a whole or not at all, and has its own result. A broker accepts changes for itself, and under the
-//! empty name for all brokers.
+//! Each resource is changed as a whole or not at all, and has its own result. A broker accepts
+//! changes for itself, and under the empty name for all brokers.
 //!
 //! Gaps: loggers and client metrics (KIP-714) have no settings here and are rejected.
 
@@ -30,7 +30,8 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Edits the configs of each resource, or only validates the edits. A resource that is named twice is rejected.
+/// Edits the configs of each resource, or only validates the edits. A resource that is named twice
+/// is rejected.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,8 +1,8 @@
 //! InitProducerId (22), versions 0 to 5: gives a producer its id and epoch.
 //!
 //! An idempotent producer always gets a new id with epoch 0, even if it names its current one. A
-//! transactional producer keeps its id and gets a higher epoch (KIP-360). That fences an earlier producer
-//! with the same transactional id, and ends its transaction first.
+//! transactional producer keeps its id and gets a higher epoch (KIP-360). That fences an earlier
+//! producer with the same transactional id, and ends its transaction first.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ const NONE: i16 = -1;
 /// The first version that knows `ProducerFenced`.
 const PRODUCER_FENCED_SINCE: i16 = 4;
 
-/// Gives a producer its id and epoch: from the transaction coordinator if it has a transactional id, and otherwise a new id.
+/// Gives a producer its id and epoch: from the transaction coordinator if it has a transactional
+/// id, and otherwise a new id.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,4 +1,5 @@
-//! InitializeShareGroupState (83), version 0: sets the start of share partitions and forgets their progress.
+//! InitializeShareGroupState (83), version 0: sets the start of share partitions and forgets their
+//! progress.
 //!
 //! With the state epoch -1, the coordinator chooses the next one.
 
@@ -10,7 +11,8 @@ use wire::messages::initialize_share_group_state::{
 
 super::share_state::handler!(Reset: InitializeShareGroupStateRequest => InitializeShareGroupStateResponse, InitializeStateResult);
 
-/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it
+/// is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
     Some(QueueState {
         state_epoch: data.state_epoch,

@@ -68,7 +68,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Converts the request for the group coordinator. Copies its fields, and adds random bits for a new member id.
+/// Converts the request for the group coordinator. Copies its fields, and adds random bits for a
+/// new member id.
 fn to_join_request(
     server: &ServerState,
     context: &RequestContext,

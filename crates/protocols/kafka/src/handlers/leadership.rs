@@ -19,7 +19,9 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// Describes a partition's leader, replicas, ISR and offline replicas for clients. Besides the cluster's metadata, it considers whether this broker's own replica is in a failed log directory.
+    /// Describes a partition's leader, replicas, ISR and offline replicas for clients. Besides the
+    /// cluster's metadata, it considers whether this broker's own replica is in a failed log
+    /// directory.
     pub(super) fn describe(
         broker: &Broker,
         image: &Image,

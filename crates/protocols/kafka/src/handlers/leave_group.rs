@@ -22,7 +22,8 @@ use crate::server_state::ServerState;
 /// First version that names several members.
 const BATCHED_SINCE: i16 = 3;
 
-/// Removes members from a classic group. Before `BATCHED_SINCE`, a request has one member, whose error is that of the response.
+/// Removes members from a classic group. Before `BATCHED_SINCE`, a request has one member, whose
+/// error is that of the response.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

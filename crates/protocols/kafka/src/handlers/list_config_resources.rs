@@ -1,4 +1,5 @@
-//! ListConfigResources (74), versions 0 to 1: lists the resources that DescribeConfigs can describe (KIP-1142).
+//! ListConfigResources (74), versions 0 to 1: lists the resources that DescribeConfigs can describe
+//! (KIP-1142).
 //!
 //! A group is listed if it has settings of its own. Version 0 lists subscriptions to client metrics
 //! (KIP-714), which Walser does not have.
@@ -17,8 +18,8 @@ use crate::server_state::ServerState;
 
 const RESOURCE_TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
 
-/// Lists the resources with settings that have one of the requested types, or any type if none is given. Version 0 asks only for client
-/// metrics, of which there are none.
+/// Lists the resources with settings that have one of the requested types, or any type if none is
+/// given. Version 0 asks only for client metrics, of which there are none.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,13 +1,14 @@
 //! ListOffsets (2), versions 1 to 11: finds offsets by timestamp or by a special value.
 //!
 //! Special values that the version lacks (-3 before 7, -4 before 8, -5 before 9, -6 before 11) are
-//! rejected with UnsupportedVersion for that partition. A partition that is named twice is rejected with
-//! InvalidRequest. Without records in the bucket, -5 and -6 find nothing, without an error (KIP-1005,
-//! KIP-1023).
+//! rejected with UnsupportedVersion for that partition. A partition that is named twice is rejected
+//! with InvalidRequest. Without records in the bucket, -5 and -6 find nothing, without an error
+//! (KIP-1005, KIP-1023).
 //!
 //! For readers of committed records, the log ends at the last stable offset (KIP-98).
 //!
-//! A search by time waits for the bucket until the timeout of version 10, or else for 30 seconds (KIP-1075).
+//! A search by time waits for the bucket until the timeout of version 10, or else for 30 seconds
+//! (KIP-1075).
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ const REMOTE_LOOKUP_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Partitions of one request that are searched in the bucket at the same time.
 const CONCURRENT_REMOTE_LOOKUPS: usize = 16;
 
-/// Looks up the offset for each partition's timestamp. Lookups that need tiered storage run concurrently, and those that do not end in time get `RequestTimedOut`.
+/// Looks up the offset for each partition's timestamp. Lookups that need tiered storage run
+/// concurrently, and those that do not end in time get `RequestTimedOut`.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -132,7 +134,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Replaces an error that this version does not know with the one that older versions use for it (KIP-207).
+/// Replaces an error that this version does not know with the one that older versions use for it
+/// (KIP-207).
 fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::OffsetNotAvailable if version < 5 => ErrorCode::LeaderNotAvailable,
@@ -140,7 +143,8 @@ fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
     }
 }
 
-/// Parses the timestamp field of ListOffsets: a time, or a negative special value. Fails if the request's version does not have that value.
+/// Parses the timestamp field of ListOffsets: a time, or a negative special value. Fails if the
+/// request's version does not have that value.
 fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetSpec, ErrorCode> {
     let (offset_spec, first_version) = match timestamp {
         -1 => (OffsetSpec::Latest, 1),

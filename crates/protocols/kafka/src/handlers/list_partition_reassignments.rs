@@ -1,4 +1,5 @@
-//! ListPartitionReassignments (46), version 0: the partitions that are moving to other brokers (KIP-455).
+//! ListPartitionReassignments (46), version 0: the partitions that are moving to other brokers
+//! (KIP-455).
 //!
 //! Null topics mean all. Partitions that do not exist or do not move are left out.
 

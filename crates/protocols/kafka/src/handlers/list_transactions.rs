@@ -1,8 +1,8 @@
 //! ListTransactions (66), versions 0 to 2: the transactional ids that this broker coordinates.
 //!
-//! Filters by state, producer id, duration (KIP-994) and by a regular expression that has to match the whole
-//! transactional id (KIP-1152). Matching takes linear time. Groups, backreferences and lookaround of Java's
-//! expressions are rejected, as by Kafka, which uses RE2 here.
+//! Filters by state, producer id, duration (KIP-994) and by a regular expression that has to match
+//! the whole transactional id (KIP-1152). Matching takes linear time. Groups, backreferences and
+//! lookaround of Java's expressions are rejected, as by Kafka, which uses RE2 here.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Lists the transactions of this node's coordinator that pass the filters. The pattern has to match a whole transactional id.
+/// Lists the transactions of this node's coordinator that pass the filters. The pattern has to
+/// match a whole transactional id.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

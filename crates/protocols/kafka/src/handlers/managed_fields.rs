@@ -17,7 +17,8 @@ use wire::Str;
 use super::group_fields::to_wire_str;
 use crate::request_context::RequestContext;
 
-/// Builds a heartbeat for the coordinator with the fields that consumer, share and streams groups have in common.
+/// Builds a heartbeat for the coordinator with the fields that consumer, share and streams groups
+/// have in common.
 pub(super) fn base_heartbeat(
     context: &RequestContext,
     kind: GroupType,
@@ -45,7 +46,8 @@ pub(super) fn to_arc_strs(names: &[Str]) -> Vec<Arc<str>> {
     names.iter().map(to_arc_str).collect()
 }
 
-/// Collects the partitions or tasks that a member says it owns. Stops one above the limit, because each takes far more memory here than on the wire.
+/// Collects the partitions or tasks that a member says it owns. Stops one above the limit, because
+/// each takes far more memory here than on the wire.
 pub(super) fn collect_owned(units: impl Iterator<Item = AssignmentUnit>) -> AssignmentUnits {
     units.take(OWNED_UNITS_MAX + 1).collect()
 }
@@ -81,7 +83,8 @@ pub(super) fn partitions_by_topic(
     })
 }
 
-/// Splits a streams assignment into its active and its standby tasks. `to_task_ids` converts a subtopology id and its partitions.
+/// Splits a streams assignment into its active and its standby tasks. `to_task_ids` converts a
+/// subtopology id and its partitions.
 pub(super) fn split_active_and_standby<T>(
     assignment: &AssignmentUnits,
     to_task_ids: fn(Str, Vec<i32>) -> T,
@@ -98,7 +101,8 @@ pub(super) fn split_active_and_standby<T>(
     (active, standby)
 }
 
-/// Asks the coordinator to describe consumer, share or streams groups. A repeated id is described once, so that a small request cannot ask for a huge response.
+/// Asks the coordinator to describe consumer, share or streams groups. A repeated id is described
+/// once, so that a small request cannot ask for a huge response.
 pub(super) fn describe_groups(
     broker: &Broker,
     kind: GroupType,
@@ -142,7 +146,8 @@ macro_rules! error_response_of {
 }
 pub(super) use error_response_of;
 
-/// The `DescribedGroup` of the calling handler. The three APIs have a type each, with these fields in common.
+/// The `DescribedGroup` of the calling handler. The three APIs have a type each, with these fields
+/// in common.
 macro_rules! described_group {
     ($id:ident, $outcome:expr, $operations:expr, |$group:ident| { $($rest:tt)+ }) => {
         match $outcome {

@@ -1,8 +1,8 @@
 //! Metadata (3), versions 0 to 13: brokers, topics, partitions and their leaders.
 //!
-//! The whole response comes from one metadata image. A missing topic that may be auto-created is created, and the response waits
-//! for it. Kafka instead responds with an error and lets the client ask again, which only costs time. From version 12, topics can
-//! be requested by id (KIP-516).
+//! The whole response comes from one metadata image. A missing topic that may be auto-created is
+//! created, and the response waits for it. Kafka instead responds with an error and lets the client
+//! ask again, which only costs time. From version 12, topics can be requested by id (KIP-516).
 //!
 //! Gap: the response reflects failed log directories only for this broker (KIP-858).
 
@@ -52,7 +52,8 @@ struct DescribeOptions {
 /// Why topics could not be created, by name.
 type CreationErrors = HashMap<Str, ErrorCode>;
 
-/// Describes the brokers and the requested topics. Missing topics are created first, if both the client and the broker allow that.
+/// Describes the brokers and the requested topics. Missing topics are created first, if both the
+/// client and the broker allow that.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -105,7 +106,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Parses the topics of a request, without duplicates. `Err` is the response to a request that uses topic ids before version 12.
+/// Parses the topics of a request, without duplicates. `Err` is the response to a request that uses
+/// topic ids before version 12.
 fn parse_requested_topics(
     version: i16,
     topics: Option<Vec<MetadataRequestTopic>>,
@@ -175,7 +177,8 @@ impl RequestedTopics {
     }
 }
 
-/// The valid topic names in the request that do not exist yet, up to the limit for one request's auto-creation.
+/// The valid topic names in the request that do not exist yet, up to the limit for one request's
+/// auto-creation.
 fn topics_to_auto_create(image: &Image, requested: &RequestedTopics) -> Vec<String> {
     let RequestedTopics::Listed(identifiers) = requested else {
         return Vec::new();
@@ -226,7 +229,8 @@ fn encode_metadata(
     creation_errors: &CreationErrors,
 ) -> EncodedResponse {
     let broker = &server.broker;
-    // The other nodes go on without a node whose disk hangs, but that node cannot store the metadata that fences it. So show it as fenced here, and the client asks another node next.
+    // The other nodes go on without a node whose disk hangs, but that node cannot store the
+    // metadata that fences it. So show it as fenced here, and the client asks another node next.
     let corrected = broker
         .local_node()
         .quorum

@@ -1,5 +1,5 @@
-//! Names the leaders of partitions that this broker does not lead (KIP-951), so that clients can go there at
-//! once instead of asking for metadata first.
+//! Names the leaders of partitions that this broker does not lead (KIP-951), so that clients can go
+//! there at once instead of asking for metadata first.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ impl<'a> LeaderHints<'a> {
         }
     }
 
-    /// The current leader to name in the response for a partition that has failed with `error_code` (KIP-951). Remembers that leader's endpoint for the response, too.
+    /// The current leader to name in the response for a partition that has failed with `error_code`
+    /// (KIP-951). Remembers that leader's endpoint for the response, too.
     ///
     /// `None` unless the error means that leadership has moved, and another live broker leads.
     pub(super) fn hint_for(

@@ -32,7 +32,8 @@ const TOPIC_IDS_SINCE: i16 = 10;
 /// First version with an error for a group that does not exist.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
-/// An OffsetCommit response under construction, with the positions that still wait for the group's outcomes.
+/// An OffsetCommit response under construction, with the positions that still wait for the group's
+/// outcomes.
 #[derive(Default)]
 pub(super) struct CommitResponseBuilder {
     topics: Vec<OffsetCommitResponseTopic>,
@@ -40,7 +41,8 @@ pub(super) struct CommitResponseBuilder {
     pending_positions: Vec<(usize, usize)>,
 }
 
-/// Commits a group's offsets at its coordinator. Unknown partitions get their error here and are not passed on.
+/// Commits a group's offsets at its coordinator. Unknown partitions get their error here and are
+/// not passed on.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -86,7 +88,9 @@ pub(crate) fn handle(
 }
 
 impl CommitResponseBuilder {
-    /// Adds a requested topic to the response, with errors for unknown partitions, or with `request_error` for all. Returns the other offsets for the coordinator to commit, or `None` if there are none.
+    /// Adds a requested topic to the response, with errors for unknown partitions, or with
+    /// `request_error` for all. Returns the other offsets for the coordinator to commit, or `None`
+    /// if there are none.
     pub(super) fn add_topic(
         &mut self,
         image: &Image,
@@ -159,7 +163,8 @@ impl CommitResponseBuilder {
         }
     }
 
-    /// Fills in the coordinator's result for every partition that was passed to it. `results` are in the same order.
+    /// Fills in the coordinator's result for every partition that was passed to it. `results` are
+    /// in the same order.
     pub(super) fn set_results(&mut self, results: &[TopicResult]) {
         let results = results.iter().flat_map(|topic| &topic.partitions);
         for ((topic, partition), result) in self.pending_positions.iter().zip(results) {

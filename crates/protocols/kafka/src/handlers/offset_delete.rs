@@ -1,7 +1,7 @@
 //! OffsetDelete (47), version 0: deletes committed offsets of a group (KIP-496).
 //!
-//! Partitions that do not exist get UnknownTopicOrPartition. If the group has an error, the response has
-//! that error and no topics.
+//! Partitions that do not exist get UnknownTopicOrPartition. If the group has an error, the
+//! response has that error and no topics.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Deletes a group's committed offsets in the requested partitions. Unknown partitions get their error without the coordinator.
+/// Deletes a group's committed offsets in the requested partitions. Unknown partitions get their
+/// error without the coordinator.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -103,7 +104,8 @@ fn missing_partitions(
     }
 }
 
-/// Adds the coordinator's `results` to the response's `topics`, which already have the errors for unknown partitions. Both are in the order of the request.
+/// Adds the coordinator's `results` to the response's `topics`, which already have the errors for
+/// unknown partitions. Both are in the order of the request.
 fn merge_results(
     mut topics: Vec<OffsetDeleteResponseTopic>,
     results: Vec<TopicResult>,

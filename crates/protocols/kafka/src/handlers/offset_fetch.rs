@@ -1,13 +1,15 @@
 //! OffsetFetch (9), versions 1 to 10: returns committed offsets of groups.
 //!
 //! Versions 1 to 7 name one group, later ones several (KIP-709). Null topics mean all. A partition
-//! without a committed offset gets -1 and no error, even if its topic does not exist. Topics are named
-//! by id from version 10: an unknown id gets UnknownTopicId, and a request for all topics leaves out
-//! deleted ones, as they have no id.
+//! without a committed offset gets -1 and no error, even if its topic does not exist. Topics are
+//! named by id from version 10: an unknown id gets UnknownTopicId, and a request for all topics
+//! leaves out deleted ones, as they have no id.
 //!
-//! With `require_stable`, an offset that an open transaction may change gets UnstableOffsetCommit (KIP-447).
+//! With `require_stable`, an offset that an open transaction may change gets UnstableOffsetCommit
+//! (KIP-447).
 //!
-//! From version 9, a member of a consumer or streams group sends its id and epoch, which must be current.
+//! From version 9, a member of a consumer or streams group sends its id and epoch, which must be
+//! current.
 
 use std::sync::Arc;
 
@@ -44,7 +46,8 @@ struct PendingGroupFetch {
     pending_topics: Vec<usize>,
 }
 
-/// Responds with the committed offsets of each requested group. Before `BATCHED_SINCE`, a request has only one group.
+/// Responds with the committed offsets of each requested group. Before `BATCHED_SINCE`, a request
+/// has only one group.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -107,7 +110,8 @@ fn to_batched_request(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
 }
 
 impl PendingGroupFetch {
-    /// Prepares the request to the coordinator for one group, and a response without offsets. Topics with an unknown id get their error here.
+    /// Prepares the request to the coordinator for one group, and a response without offsets.
+    /// Topics with an unknown id get their error here.
     fn new(
         image: &Image,
         group: &OffsetFetchRequestGroup,
@@ -171,7 +175,8 @@ impl PendingGroupFetch {
         }
     }
 
-    /// Fetches the offsets from the group's coordinator, and completes the group's response with them.
+    /// Fetches the offsets from the group's coordinator, and completes the group's response with
+    /// them.
     async fn fetch_offsets(
         self,
         groups: &Groups,
@@ -220,7 +225,8 @@ impl PendingGroupFetch {
     }
 }
 
-/// Converts a topic's committed offsets for the response to a request for all topics. `None` if the version names topics by id, and this topic was deleted or recreated since the commit.
+/// Converts a topic's committed offsets for the response to a request for all topics. `None` if the
+/// version names topics by id, and this topic was deleted or recreated since the commit.
 fn to_response_topic(
     image: &Image,
     fetched: &FetchedTopic,
@@ -279,10 +285,13 @@ fn no_offset_response(partition_index: i32, error: ErrorCode) -> OffsetFetchResp
 
 /// The response of versions 1 to 7, which has one group.
 ///
-/// If the group has an error, every partition has it, too. Kafka leaves the partitions out from version 2 on. But aiokafka 0.14 only looks at partitions: it would conclude that the group has no offsets, and read everything again.
+/// If the group has an error, every partition has it, too. Kafka leaves the partitions out from
+/// version 2 on. But aiokafka 0.14 only looks at partitions: it would conclude that the group has
+/// no offsets, and read everything again.
 fn to_single_group_response(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let has_group_error = !is_ok(&group);
-    // Such clients look for the coordinator again after `NotCoordinator`, but treat `CoordinatorNotAvailable` as fatal.
+    // Such clients look for the coordinator again after `NotCoordinator`, but treat
+    // `CoordinatorNotAvailable` as fatal.
     let partition_error = match ErrorCode::from_wire(group.error_code) {
         ErrorCode::CoordinatorNotAvailable => ErrorCode::NotCoordinator.number(),
         error => error.number(),

@@ -1,9 +1,9 @@
 //! OffsetForLeaderEpoch (23), versions 2 to 4: returns the end offset of a leader epoch (KIP-101,
 //! KIP-320).
 //!
-//! The response has the largest known epoch up to the requested one, and its exclusive end offset; both
-//! are -1 if there is none. The client's current leader epoch is checked first. Followers do not ask this:
-//! they learn from a fetch where their log diverges.
+//! The response has the largest known epoch up to the requested one, and its exclusive end offset;
+//! both are -1 if there is none. The client's current leader epoch is checked first. Followers do
+//! not ask this: they learn from a fetch where their log diverges.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Looks up where the requested leader epoch ends in each partition, from which a client can tell whether the log was truncated.
+/// Looks up where the requested leader epoch ends in each partition, from which a client can tell
+/// whether the log was truncated.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -57,7 +58,8 @@ pub(crate) fn handle(
     Reply::Now(context.encode_response(&response))
 }
 
-/// The largest leader epoch up to the requested one, and its end offset; `None` if there is no such epoch. Fails unless this node leads the partition in the client's current epoch.
+/// The largest leader epoch up to the requested one, and its end offset; `None` if there is no such
+/// epoch. Fails unless this node leads the partition in the client's current epoch.
 fn end_offset_for_epoch(
     topic: &Topic,
     requested: &OffsetForLeaderPartition,

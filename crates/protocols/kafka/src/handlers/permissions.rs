@@ -1,5 +1,5 @@
-//! All operations that apply to each kind of resource (KIP-430). [`crate::table`] narrows them to those that the
-//! client may use.
+//! All operations that apply to each kind of resource (KIP-430). [`crate::table`] narrows them to
+//! those that the client may use.
 
 use broker::access::ResourceKind;
 
@@ -39,7 +39,8 @@ pub(super) fn cluster(operations: AuthorizedOperations) -> i32 {
     operation_bits(ResourceKind::Cluster, operations)
 }
 
-/// The `authorized_operations` bit field (KIP-430) with every operation that applies to this kind of resource.
+/// The `authorized_operations` bit field (KIP-430) with every operation that applies to this kind
+/// of resource.
 fn operation_bits(kind: ResourceKind, operations: AuthorizedOperations) -> i32 {
     match operations {
         AuthorizedOperations::Included => kind

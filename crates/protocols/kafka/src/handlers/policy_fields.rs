@@ -14,7 +14,8 @@ const ANY: i8 = 1;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
-/// Rejects requests about ACLs on a broker without authorization, as Kafka does without an authorizer. ACLs would only seem to protect it.
+/// Rejects requests about ACLs on a broker without authorization, as Kafka does without an
+/// authorizer. ACLs would only seem to protect it.
 pub(super) fn ensure_authorization_enabled(broker: &Broker) -> Result<(), ApiError> {
     let message = "No Authorizer is configured on the broker.";
     if broker.guard().is_auth_disabled() {
@@ -24,7 +25,8 @@ pub(super) fn ensure_authorization_enabled(broker: &Broker) -> Result<(), ApiErr
     }
 }
 
-/// Parses an ACL filter from the fields of a request. `strings` are the resource name, the principal and the host. `ANY` and null become `None`, which matches everything.
+/// Parses an ACL filter from the fields of a request. `strings` are the resource name, the
+/// principal and the host. `ANY` and null become `None`, which matches everything.
 pub(super) fn parse_acl_filter(
     [kind, pattern, action, permission]: [i8; 4],
     strings: [Option<&Str>; 3],
@@ -92,13 +94,15 @@ pub(super) fn validate_changes(broker: &Broker, changes: Vec<PolicyChange>) -> C
     Ok(changes)
 }
 
-/// Applies changes of users, ACLs or quotas to the access policy in one step. Returns the error code and message for each change set, which stands for one entry of the request.
+/// Applies changes of users, ACLs or quotas to the access policy in one step. Returns the error
+/// code and message for each change set, which stands for one entry of the request.
 pub(super) async fn apply_change_sets(
     broker: &Broker,
     context: &RequestContext,
     change_sets: Vec<ChangeSet>,
 ) -> Vec<(i16, Option<Str>)> {
-    // Drop the request's own audit entries, because the broker writes more exact ones for these changes.
+    // Drop the request's own audit entries, because the broker writes more exact ones for these
+    // changes.
     if let Some(authorizer) = &context.authorizer {
         authorizer.skip_audit();
     }

@@ -1,20 +1,21 @@
 //! Produce (0), versions 3 to 13: appends record batches.
 //!
-//! The handler appends inline, in the order of the request. With acks=all, the response waits until the high
-//! watermark of every partition has passed its batches: every in-sync replica has them then. With acks=1 it
-//! waits for this broker alone. On a topic with `durability=fsync`, a replica has a batch only once that is on stable storage.
-//! With acks=0 there is no response, and an error does not close the connection as it does in Kafka: such clients ignore both.
+//! The handler appends inline, in the order of the request. With acks=all, the response waits until
+//! the high watermark of every partition has passed its batches: every in-sync replica has them
+//! then. With acks=1 it waits for this broker alone. On a topic with `durability=fsync`, a replica
+//! has a batch only once that is on stable storage. With acks=0 there is no response, and an error
+//! does not close the connection as it does in Kafka: such clients ignore both.
 //!
-//! `timeout_ms` limits the wait for other replicas, as in Kafka. It does not limit the wait for this
-//! broker's disk: the records are stored, and a producer that gets an error writes them again.
+//! `timeout_ms` limits the wait for other replicas, as in Kafka. It does not limit the wait for
+//! this broker's disk: the records are stored, and a producer that gets an error writes them again.
 //!
-//! A broker that has lost contact with the metadata quorum accepts no records, because other brokers may lead its partitions by
-//! now.
+//! A broker that has lost contact with the metadata quorum accepts no records, because other
+//! brokers may lead its partitions by now.
 //!
 //! Internal topics are rejected with InvalidTopicException: only the broker writes to them.
 //!
-//! [`transactions`] makes partitions part of the producer's transaction before its first batch there. [`schemas`] checks the
-//! ids of schemas.
+//! [`transactions`] makes partitions part of the producer's transaction before its first batch
+//! there. [`schemas`] checks the ids of schemas.
 
 mod errors;
 mod position;
@@ -71,7 +72,8 @@ struct PendingProduce {
     timer: Option<Timer>,
 }
 
-/// Handles Produce by appending its batches. If schema ids have to be verified with the registry, or partitions have to be added to a transaction (KIP-890), the request is parked for that first.
+/// Handles Produce by appending its batches. If schema ids have to be verified with the registry,
+/// or partitions have to be added to a transaction (KIP-890), the request is parked for that first.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -124,7 +126,9 @@ pub(crate) fn handle(
     }
 }
 
-/// Appends the batches of every partition, and parks the request until they are replicated as `acks` demands. `admissions` are the transaction coordinator's decisions, and `schema_errors` the partitions that have failed schema validation.
+/// Appends the batches of every partition, and parks the request until they are replicated as
+/// `acks` demands. `admissions` are the transaction coordinator's decisions, and `schema_errors`
+/// the partitions that have failed schema validation.
 fn append_all(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -230,7 +234,9 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends the batches of one partition, and returns its response. `position` has the indexes of the topic and the partition in the request. If the batches are not yet below the high watermark, adds an acknowledgement to wait for to `pending`.
+    /// Appends the batches of one partition, and returns its response. `position` has the indexes
+    /// of the topic and the partition in the request. If the batches are not yet below the high
+    /// watermark, adds an acknowledgement to wait for to `pending`.
     fn append_partition(
         &mut self,
         topic: &Result<Arc<Topic>, PartitionError>,
@@ -240,7 +246,8 @@ impl Appender<'_> {
         if let Some(response) = self.schema_errors.get(position) {
             return response.clone();
         }
-        // A transactional batch needs the transaction coordinator's confirmation that the partition is part of the transaction (KIP-890).
+        // A transactional batch needs the transaction coordinator's confirmation that the partition
+        // is part of the transaction (KIP-890).
         let admission = match self.admissions.get(position) {
             Ok(admission) => admission,
             Err(error) => return error_code_response(data, error),
@@ -289,7 +296,9 @@ impl Appender<'_> {
         }
     }
 
-    /// Appends the batches, unless their producer id is reserved for the broker or exceeds the per-user limit on new producers. `admission` is the transaction coordinator's permission for a transactional batch.
+    /// Appends the batches, unless their producer id is reserved for the broker or exceeds the
+    /// per-user limit on new producers. `admission` is the transaction coordinator's permission for
+    /// a transactional batch.
     fn append_batches(
         &self,
         partition: &Arc<Partition>,
@@ -313,7 +322,8 @@ impl Appender<'_> {
 }
 
 impl PendingProduce {
-    /// Waits until every partition is acknowledged, has failed or has timed out, and then encodes the Produce response. It polls one partition after the other, from the last to the first.
+    /// Waits until every partition is acknowledged, has failed or has timed out, and then encodes
+    /// the Produce response. It polls one partition after the other, from the last to the first.
     fn poll(&mut self, task_context: &mut Context<'_>) -> Poll<EncodedResponse> {
         while let Some(pending_ack) = self.pending.last_mut() {
             let error = match pending_ack.acknowledgement.poll(task_context) {
@@ -338,7 +348,9 @@ impl PendingProduce {
     }
 }
 
-/// Ready when the followers have exceeded the request's `timeout`. Never ready before the leader has stored the records, because no client should be told of a timeout for records that are only late on this node's slow disk.
+/// Ready when the followers have exceeded the request's `timeout`. Never ready before the leader
+/// has stored the records, because no client should be told of a timeout for records that are only
+/// late on this node's slow disk.
 fn poll_timeout(
     timer: &mut Option<Timer>,
     timeout: Duration,
@@ -452,7 +464,8 @@ fn reject_all_partitions(request: ProduceRequest, error: ErrorCode) -> ProduceRe
     }
 }
 
-/// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a batch that the broker writes for another protocol for a duplicate.
+/// The error for a producer id that is reserved for the broker. With such an id, a client could
+/// make the partition mistake a batch that the broker writes for another protocol for a duplicate.
 #[cold]
 fn reserved_producer_error() -> PartitionAppendError {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();

@@ -1,6 +1,8 @@
-//! ReadShareGroupState (84), version 0: gives a leader the state of share partitions, and fences earlier leaders.
+//! ReadShareGroupState (84), version 0: gives a leader the state of share partitions, and fences
+//! earlier leaders.
 //!
-//! It creates state that is missing, which Kafka rejects. Archived records are reported as acknowledged.
+//! It creates state that is missing, which Kafka rejects. Archived records are reported as
+//! acknowledged.
 
 use records::delivery::QueueState;
 use wire::messages::read_share_group_state::{
@@ -10,7 +12,8 @@ use wire::messages::read_share_group_state::{
 
 super::share_state::handler!(Open: ReadShareGroupStateRequest => ReadShareGroupStateResponse, ReadStateResult);
 
-/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it
+/// is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
     Some(QueueState {
         leader_epoch: data.leader_epoch.into(),

@@ -10,7 +10,8 @@ use wire::messages::read_share_group_state_summary::{
 
 super::share_state::handler!(Summarize: ReadShareGroupStateSummaryRequest => ReadShareGroupStateSummaryResponse, ReadStateSummaryResult);
 
-/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it
+/// is invalid.
 fn parse_partition(state: QueueState, _: &PartitionData) -> Option<QueueState> {
     Some(state)
 }

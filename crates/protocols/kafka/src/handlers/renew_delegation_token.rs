@@ -1,4 +1,5 @@
-//! RenewDelegationToken (39), versions 1 and 2: extends a token's expiry time, up to its maximum lifetime.
+//! RenewDelegationToken (39), versions 1 and 2: extends a token's expiry time, up to its maximum
+//! lifetime.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Renews the token with the given HMAC for the requested period. The broker's token lifetime is the default and the maximum.
+/// Renews the token with the given HMAC for the requested period. The broker's token lifetime is
+/// the default and the maximum.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -24,7 +26,8 @@ pub(crate) fn handle(
         requested_ms => requested_ms.min(period_ms_max),
     });
     Reply::later(async move {
-        // Renewing and expiring are the same operation: both set the expiry to `period_ms` from now.
+        // Renewing and expiring are the same operation: both set the expiry to `period_ms` from
+        // now.
         let expiry = broker
             .accounts()
             .expire_token(&context.caller(&broker), &request.hmac, period_ms)

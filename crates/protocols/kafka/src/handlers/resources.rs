@@ -25,7 +25,8 @@ pub(super) const CLIENT_METRICS: i8 = 16;
 /// A group.
 pub(crate) const GROUP: i8 = 32;
 
-/// Parses the resource whose configs a request changes. Fails for a resource that cannot be altered through this broker, with Kafka's message.
+/// Parses the resource whose configs a request changes. Fails for a resource that cannot be altered
+/// through this broker, with Kafka's message.
 pub(super) fn parse_config_resource(
     broker: &Broker,
     resource_type: i8,
@@ -76,7 +77,8 @@ pub(super) fn duplicate_resource_error() -> ApiError {
     ApiError::invalid_request("Each resource must appear at most once.")
 }
 
-/// Rejects changes that name a config key twice, or set one to null. Each item is a key and whether it has a value.
+/// Rejects changes that name a config key twice, or set one to null. Each item is a key and whether
+/// it has a value.
 pub(super) fn check_config_keys<'a>(
     keys: impl Iterator<Item = (&'a Str, bool)>,
 ) -> Result<(), ApiError> {
@@ -102,7 +104,8 @@ pub(super) fn check_config_keys<'a>(
     )))
 }
 
-/// The config changes of one request, with an outcome for each resource in the order of the request.
+/// The config changes of one request, with an outcome for each resource in the order of the
+/// request.
 #[derive(Default)]
 pub(super) struct ConfigAlterations {
     outcomes: Vec<(i8, Str, Result<(), ApiError>)>,
@@ -112,7 +115,8 @@ pub(super) struct ConfigAlterations {
 }
 
 impl ConfigAlterations {
-    /// Adds the config changes of a resource, or the error that its validation gave. Valid changes count as successful until `apply` says otherwise.
+    /// Adds the config changes of a resource, or the error that its validation gave. Valid changes
+    /// count as successful until `apply` says otherwise.
     pub(super) fn add(
         &mut self,
         resource_type: i8,
@@ -131,7 +135,8 @@ impl ConfigAlterations {
             .push((resource_type, name.deep_copy(), outcome));
     }
 
-    /// Executes the valid config changes. Returns the type, the name and the outcome of each resource, in the order of the request.
+    /// Executes the valid config changes. Returns the type, the name and the outcome of each
+    /// resource, in the order of the request.
     pub(super) async fn apply(
         mut self,
         broker: &Arc<Broker>,

@@ -1,4 +1,5 @@
-//! SaslAuthenticate (36), versions 0 to 2: one step of a login. A later login has to be by the same user.
+//! SaslAuthenticate (36), versions 0 to 2: one step of a login. A later login has to be by the same
+//! user.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 use crate::session::{AuthState, PeerState};
 
-/// Runs one step of the SASL exchange, and responds with the broker's next message and the lifetime of the session.
+/// Runs one step of the SASL exchange, and responds with the broker's next message and the lifetime
+/// of the session.
 pub(crate) fn handle(
     _: &Arc<ServerState>,
     context: RequestContext,
@@ -41,7 +43,9 @@ pub(crate) fn handle(
     })
 }
 
-/// Passes one SASL message of the client to the running exchange, and updates the connection's authentication state. Returns the broker's next message, and the session's lifetime in milliseconds once the exchange is complete; 0 means no limit.
+/// Passes one SASL message of the client to the running exchange, and updates the connection's
+/// authentication state. Returns the broker's next message, and the session's lifetime in
+/// milliseconds once the exchange is complete; 0 means no limit.
 pub(crate) async fn process_sasl_message(
     peer: &PeerState,
     message: &[u8],

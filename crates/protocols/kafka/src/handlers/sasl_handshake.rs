@@ -1,5 +1,5 @@
-//! SaslHandshake (17), versions 0 and 1: chooses the mechanism of a login, or of a later one on the same
-//! connection (KIP-368).
+//! SaslHandshake (17), versions 0 and 1: chooses the mechanism of a login, or of a later one on the
+//! same connection (KIP-368).
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Begins a SASL exchange with the requested mechanism, and responds with the mechanisms that the listener offers.
+/// Begins a SASL exchange with the requested mechanism, and responds with the mechanisms that the
+/// listener offers.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

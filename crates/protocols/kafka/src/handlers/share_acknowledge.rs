@@ -1,6 +1,8 @@
-//! ShareAcknowledge (79), versions 1 and 2: accepts, releases, rejects or renews records of a share group.
+//! ShareAcknowledge (79), versions 1 and 2: accepts, releases, rejects or renews records of a share
+//! group.
 //!
-//! The acknowledgements for one partition are applied all or not at all. The response waits until they are stored.
+//! The acknowledgements for one partition are applied all or not at all. The response waits until
+//! they are stored.
 
 use std::sync::Arc;
 
@@ -21,7 +23,8 @@ use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 use crate::share_sessions::{CLOSING_EPOCH, OPENING_EPOCH};
 
-/// Applies a share consumer's acknowledgements, and responds once they are stored. The closing epoch also ends its share session.
+/// Applies a share consumer's acknowledgements, and responds once they are stored. The closing
+/// epoch also ends its share session.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,9 +1,10 @@
-//! ShareFetch (78), versions 1 and 2: acquires records of a share group, and acknowledges earlier ones.
+//! ShareFetch (78), versions 1 and 2: acquires records of a share group, and acknowledges earlier
+//! ones.
 //!
-//! The response has whole batches as regions of segment files, and says which of their records the member
-//! holds. It lists the partitions that the request named, and those that have records or failed. A request
-//! that renews locks, closes the session or asks for no bytes acquires nothing. `batch_size` has no effect, because
-//! acknowledging a part of a range costs nothing extra.
+//! The response has whole batches as regions of segment files, and says which of their records the
+//! member holds. It lists the partitions that the request named, and those that have records or
+//! failed. A request that renews locks, closes the session or asks for no bytes acquires nothing.
+//! `batch_size` has no effect, because acknowledging a part of a range costs nothing extra.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -37,8 +38,8 @@ use crate::share_sessions::{CLOSING_EPOCH, OPENING_EPOCH};
 const BATCH_OPTIMIZED: i8 = 0;
 const RECORD_LIMIT: i8 = 1;
 
-/// Applies a share consumer's acknowledgements, and then acquires records for it. A request that closes the session or renews locks
-/// acquires none.
+/// Applies a share consumer's acknowledgements, and then acquires records for it. A request that
+/// closes the session or renews locks acquires none.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -80,7 +81,8 @@ pub(crate) fn handle(
         Err(api_error) => return reject_request(context, api_error, limits.wait_max),
     };
     if super::share_fields::is_denied_dead_letter_topic(&server.broker, &context, &consumer) {
-        // This consumer must not cause writes to the dead-letter topic, so its last delivery attempt is repeated instead.
+        // This consumer must not cause writes to the dead-letter topic, so its last delivery
+        // attempt is repeated instead.
         limits.allowance = limits.allowance.with_last_attempt(LastAttempt::Repeats);
     }
 
@@ -100,7 +102,8 @@ pub(crate) fn handle(
     let should_acquire = !is_closing && !request.is_renew_ack && request.max_records > 0;
     let server = server.clone();
     Reply::later(async move {
-        // Wait for the acknowledgements first, so that the locks of new records do not run while the response waits.
+        // Wait for the acknowledgements first, so that the locks of new records do not run while
+        // the response waits.
         let ack_outcomes = persisted.await;
         let fetched = match (should_acquire, limits.bytes_max) {
             (false, _) => FetchResults::new(),
@@ -116,7 +119,9 @@ pub(crate) fn handle(
     })
 }
 
-/// Validates a ShareFetch request and advances its share session. Adds the partitions that the request names, and removes those that it forgets or may no longer read. Returns the session's consumer.
+/// Validates a ShareFetch request and advances its share session. Adds the partitions that the
+/// request names, and removes those that it forgets or may no longer read. Returns the session's
+/// consumer.
 fn update_session(
     server: &ServerState,
     context: &RequestContext,
@@ -183,7 +188,8 @@ fn update_session(
     Ok(consumer)
 }
 
-/// Responds to the whole request with an error. If the limit on share sessions is reached, it first waits for `max_wait`.
+/// Responds to the whole request with an error. If the limit on share sessions is reached, it first
+/// waits for `max_wait`.
 fn reject_request(context: RequestContext, api_error: ApiError, max_wait: Duration) -> Reply {
     Reply::later(async move {
         if api_error.code == ErrorCode::ShareSessionLimitReached {
@@ -199,8 +205,8 @@ fn reject_request(context: RequestContext, api_error: ApiError, max_wait: Durati
     })
 }
 
-/// Encodes the response from the outcomes of the acknowledgements and of the fetch. Names the new leaders of partitions that have
-/// moved.
+/// Encodes the response from the outcomes of the acknowledgements and of the fetch. Names the new
+/// leaders of partitions that have moved.
 fn encode_share_fetch_response(
     server: &ServerState,
     context: &RequestContext,
@@ -275,7 +281,9 @@ fn encode_share_fetch_response(
     context.encode_response_with_files(&response, &file_chunks)
 }
 
-/// Puts acquired records into a partition's response. Copies regions of up to `copy_max` bytes that are in memory, and appends the others to `file_chunks`: the connection sends those from their files, and closes if it cannot read them. `None` if an index or a length overflows.
+/// Puts acquired records into a partition's response. Copies regions of up to `copy_max` bytes that
+/// are in memory, and appends the others to `file_chunks`: the connection sends those from their
+/// files, and closes if it cannot read them. `None` if an index or a length overflows.
 fn add_acquired_records(
     data: &mut PartitionData,
     acquired: AcquiredBatches,

@@ -74,7 +74,9 @@ impl<'a> Acknowledgements<'a> {
         self.0.keys().copied()
     }
 
-    /// Applies a share consumer's acknowledgements at once. The returned future waits until they are stored, and has an outcome for each partition. `allows_renew` is the request's `is_renew_ack`.
+    /// Applies a share consumer's acknowledgements at once. The returned future waits until they
+    /// are stored, and has an outcome for each partition. `allows_renew` is the request's
+    /// `is_renew_ack`.
     pub(super) fn apply(
         self,
         broker: &Broker,
@@ -86,7 +88,8 @@ impl<'a> Acknowledgements<'a> {
         let mut pending_writes = Vec::new();
         for (id, batches) in self.0 {
             match parse_ack_batches(&batches, allows_renew) {
-                // A rejected record goes to the dead-letter topic, so rejecting needs the permission to write there.
+                // A rejected record goes to the dead-letter topic, so rejecting needs the
+                // permission to write there.
                 Ok(ranges)
                     if has_reject(&ranges)
                         && is_denied_dead_letter_topic(broker, context, consumer) =>
@@ -127,7 +130,8 @@ fn has_reject(ranges: &[AcknowledgedRange]) -> bool {
         .any(|(_, ack_type)| *ack_type == AcknowledgeType::Reject)
 }
 
-/// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
+/// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's
+/// group.
 pub(super) fn is_denied_dead_letter_topic(
     broker: &Broker,
     context: &RequestContext,
@@ -149,7 +153,9 @@ pub(super) fn is_denied_dead_letter_topic(
     })
 }
 
-/// Converts the acknowledgement batches of one share partition into offset ranges, each with its acknowledge type, and merges adjacent ranges of the same type. `Err` says why the batches are invalid.
+/// Converts the acknowledgement batches of one share partition into offset ranges, each with its
+/// acknowledge type, and merges adjacent ranges of the same type. `Err` says why the batches are
+/// invalid.
 fn parse_ack_batches(
     batches: &[AckBatch<'_>],
     allows_renew: bool,

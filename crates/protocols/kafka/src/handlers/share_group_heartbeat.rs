@@ -1,6 +1,7 @@
 //! ShareGroupHeartbeat (76), version 1: joins, stays in or leaves a share group (KIP-932).
 //!
-//! A member gets its partitions without waiting for their queue state, which the first fetch creates.
+//! A member gets its partitions without waiting for their queue state, which the first fetch
+//! creates.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Passes the heartbeat of a share group's member to its coordinator, and responds with the member's epoch and any new assignment.
+/// Passes the heartbeat of a share group's member to its coordinator, and responds with the
+/// member's epoch and any new assignment.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -1,14 +1,18 @@
-//! What the five APIs for the state of share partitions have in common. Brokers send them to each other.
+//! What the five APIs for the state of share partitions have in common. Brokers send them to each
+//! other.
 
 use std::collections::HashSet;
 
 use broker::Broker;
 use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 
-/// Defines `handle`. The file has two functions: `parse_partition` translates a partition of the request, or returns `None` if it is invalid, and `to_partition_result` translates the state for the response.
+/// Defines `handle`. The file has two functions: `parse_partition` translates a partition of the
+/// request, or returns `None` if it is invalid, and `to_partition_result` translates the state for
+/// the response.
 macro_rules! handler {
     ($operation:ident: $request:ident => $response:ident, $topic:ident) => {
-        /// Runs the operation on the state of each requested share partition, and responds in the order of the request.
+        /// Runs the operation on the state of each requested share partition, and responds in the
+        /// order of the request.
         pub(crate) fn handle(
             server: &std::sync::Arc<crate::server_state::ServerState>,
             context: crate::request_context::RequestContext,
@@ -69,7 +73,9 @@ macro_rules! handler {
 }
 pub(super) use handler;
 
-/// Runs `operation` on the share partitions at this node's share coordinator. Rejects all of them if one is invalid (`None`) or named twice, because repeats would multiply the size of the response.
+/// Runs `operation` on the share partitions at this node's share coordinator. Rejects all of them
+/// if one is invalid (`None`) or named twice, because repeats would multiply the size of the
+/// response.
 pub(super) async fn run_state_operation(
     broker: &Broker,
     group: &str,

@@ -1,6 +1,8 @@
-//! StreamsGroupDescribe (89), versions 0 to 1: state, topology and members of streams groups (KIP-1071).
+//! StreamsGroupDescribe (89), versions 0 to 1: state, topology and members of streams groups
+//! (KIP-1071).
 //!
-//! Gap: the description of the processors (KIP-1331) is never stored, as in a Kafka without a plugin for it.
+//! Gap: the description of the processors (KIP-1331) is never stored, as in a Kafka without a
+//! plugin for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -129,7 +131,8 @@ fn to_task_offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
     task_offsets.collect()
 }
 
-/// Converts a streams member's assignment to its active and standby tasks. Walser assigns no warm-up tasks.
+/// Converts a streams member's assignment to its active and standby tasks. Walser assigns no
+/// warm-up tasks.
 fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
     let (active_tasks, standby_tasks) =
         split_active_and_standby(units, |subtopology_id, partitions| TaskIds {

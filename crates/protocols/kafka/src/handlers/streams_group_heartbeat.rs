@@ -1,4 +1,5 @@
-//! StreamsGroupHeartbeat (88), versions 0 to 1: joins, stays in or leaves a streams group (KIP-1071).
+//! StreamsGroupHeartbeat (88), versions 0 to 1: joins, stays in or leaves a streams group
+//! (KIP-1071).
 //!
 //! Gaps: no warm-up tasks are assigned, and client tags do not affect where standby tasks go.
 //! Source topics by regular expression are rejected, as in Kafka.
@@ -26,7 +27,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Passes the heartbeat of a streams group's member to its coordinator, and responds with the outcome and the group's configs.
+/// Passes the heartbeat of a streams group's member to its coordinator, and responds with the
+/// outcome and the group's configs.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -84,7 +86,8 @@ fn to_coordinator_heartbeat(
     })
 }
 
-/// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as standby tasks.
+/// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as
+/// standby tasks.
 fn owned_tasks(
     request: &StreamsGroupHeartbeatRequest,
 ) -> Result<Option<AssignmentUnits>, DetailedGroupError> {
@@ -174,7 +177,8 @@ fn to_task_offsets(offsets: &[TaskOffset]) -> TaskOffsets {
         .collect()
 }
 
-/// The response to an accepted heartbeat, without the member's id and the group's settings. It never has warm-up tasks.
+/// The response to an accepted heartbeat, without the member's id and the group's settings. It
+/// never has warm-up tasks.
 fn success_response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let ids = |subtopology_id, partitions| TaskIds {
         subtopology_id,
@@ -204,7 +208,8 @@ fn success_response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     }
 }
 
-/// Converts the interactive-query endpoint of a streams member, with the partitions of its active and standby tasks.
+/// Converts the interactive-query endpoint of a streams member, with the partitions of its active
+/// and standby tasks.
 fn to_endpoint_partitions(member: &EndpointPartitions) -> EndpointToPartitions {
     let topic = |(topic, partitions): &(Arc<str>, Vec<i32>)| TopicPartition {
         topic: to_wire_str(topic),

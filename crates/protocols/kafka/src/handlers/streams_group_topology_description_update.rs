@@ -1,7 +1,7 @@
 //! StreamsGroupTopologyDescriptionUpdate (93), version 0: rejects with UnsupportedVersion.
 //!
-//! Kafka stores descriptions only through a plugin, and gives this answer without one (KIP-1331). Members
-//! send the request only when a heartbeat asks for it, which none does here.
+//! Kafka stores descriptions only through a plugin, and gives this answer without one (KIP-1331).
+//! Members send the request only when a heartbeat asks for it, which none does here.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Always responds with `UnsupportedVersion`, as Kafka does without a plugin that stores topology descriptions (KIP-1331).
+/// Always responds with `UnsupportedVersion`, as Kafka does without a plugin that stores topology
+/// descriptions (KIP-1331).
 pub(crate) fn handle(
     _: &Arc<ServerState>,
     context: RequestContext,

@@ -1,5 +1,5 @@
-//! SyncGroup (14), versions 0 to 5: the leader of a classic group sends the assignment, and each member
-//! gets its own part.
+//! SyncGroup (14), versions 0 to 5: the leader of a classic group sends the assignment, and each
+//! member gets its own part.
 //!
 //! From version 5 a request has to name the group's protocol type and protocol (KIP-559).
 
@@ -18,7 +18,8 @@ use crate::server_state::ServerState;
 /// First version that names the protocol.
 const PROTOCOL_SINCE: i16 = 5;
 
-/// Passes SyncGroup, with the leader's assignments if it has any, to the coordinator of a classic group. Responds with this member's assignment.
+/// Passes SyncGroup, with the leader's assignments if it has any, to the coordinator of a classic
+/// group. Responds with this member's assignment.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

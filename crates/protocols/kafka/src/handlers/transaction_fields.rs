@@ -6,10 +6,12 @@ use wire::{ErrorCode, Str};
 /// The transaction protocol in which clients add partitions to a transaction themselves.
 pub(super) const TRANSACTION_V0: i8 = 0;
 
-/// The transaction protocol in which brokers add partitions, and each transaction bumps the epoch (KIP-890).
+/// The transaction protocol in which brokers add partitions, and each transaction bumps the epoch
+/// (KIP-890).
 pub(super) const TRANSACTION_V2: i8 = 2;
 
-/// Replaces `ProducerFenced` with the older error if the request's `version` is too old to know it (KIP-588).
+/// Replaces `ProducerFenced` with the older error if the request's `version` is too old to know it
+/// (KIP-588).
 pub(super) fn downgrade_producer_fenced(
     error: ErrorCode,
     version: i16,

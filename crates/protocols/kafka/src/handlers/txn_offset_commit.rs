@@ -1,8 +1,9 @@
 //! TxnOffsetCommit (28), versions 0 to 6: commits offsets of a group as part of a transaction.
 //!
-//! The offsets count once the transaction is committed. Before version 5 the client has to add the group with
-//! AddOffsetsToTxn first. Versions 0 to 2 do not say which member commits, and are accepted from anyone.
-//! Version 6 names topics by id, and has the errors for member epochs (KIP-1319).
+//! The offsets count once the transaction is committed. Before version 5 the client has to add the
+//! group with AddOffsetsToTxn first. Versions 0 to 2 do not say which member commits, and are
+//! accepted from anyone. Version 6 names topics by id, and has the errors for member epochs
+//! (KIP-1319).
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ const TOPIC_IDS_SINCE: i16 = 6;
 /// The first version whose clients can handle `CoordinatorLoadInProgress`.
 const LOAD_IN_PROGRESS_SINCE: i16 = 2;
 
-/// Commits a group's offsets as part of a transaction. Unknown partitions get their error here and are not passed on to the coordinator.
+/// Commits a group's offsets as part of a transaction. Unknown partitions get their error here and
+/// are not passed on to the coordinator.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -132,7 +134,8 @@ fn to_commit_error(error: VerificationError, version: i16) -> ErrorCode {
     }
 }
 
-/// Converts the OffsetCommit response in `builder` to a TxnOffsetCommit response, with errors that the client's version knows.
+/// Converts the OffsetCommit response in `builder` to a TxnOffsetCommit response, with errors that
+/// the client's version knows.
 fn to_txn_response(
     context: &RequestContext,
     builder: CommitResponseBuilder,

@@ -1,7 +1,8 @@
 //! Answers clients that ask for an API which is not served, or whose feature is switched off.
 //!
-//! They get UNSUPPORTED_VERSION, which is not retriable. Clients that ignore ApiVersions would take a closed
-//! connection for a network fault, and try again. Only APIs between Kafka's own nodes end the connection.
+//! They get UNSUPPORTED_VERSION, which is not retriable. Clients that ignore ApiVersions would take
+//! a closed connection for a network fault, and try again. Only APIs between Kafka's own nodes end
+//! the connection.
 
 use broker::{Broker, Feature};
 use bytes::Bytes;
@@ -23,7 +24,9 @@ pub(crate) fn is_feature_disabled(broker: &Broker, key: ApiKey) -> bool {
     broker.local_node().feature_level(feature) == 0
 }
 
-/// Responds with `UnsupportedVersion` to a request for an API that is not implemented or is disabled. `Err` says why the connection has to close instead: for a malformed request, or for an API that only Kafka's own nodes use.
+/// Responds with `UnsupportedVersion` to a request for an API that is not implemented or is
+/// disabled. `Err` says why the connection has to close instead: for a malformed request, or for an
+/// API that only Kafka's own nodes use.
 pub(crate) fn reject_unsupported(
     key: ApiKey,
     context: &RequestContext,

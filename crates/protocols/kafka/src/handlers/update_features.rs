@@ -1,7 +1,7 @@
 //! UpdateFeatures (57), versions 0 to 2: raises or lowers feature levels (KIP-584).
 //!
-//! All updates of a request are made, or none. No downgrade loses stored state, so a safe one and an unsafe
-//! one are the same.
+//! All updates of a request are made, or none. No downgrade loses stored state, so a safe one and
+//! an unsafe one are the same.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub(crate) fn handle(
     })
 }
 
-/// Validates all feature updates, then applies those that change a level, unless the request only validates.
+/// Validates all feature updates, then applies those that change a level, unless the request only
+/// validates.
 async fn update_features(
     broker: &Arc<Broker>,
     context: &RequestContext,

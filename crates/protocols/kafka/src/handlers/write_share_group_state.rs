@@ -10,7 +10,8 @@ use wire::messages::write_share_group_state::{
 
 super::share_state::handler!(Write: WriteShareGroupStateRequest => WriteShareGroupStateResponse, WriteStateResult);
 
-/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it
+/// is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
     let ranges = data
         .state_batches

@@ -1,7 +1,7 @@
 //! WriteTxnMarkers (27), versions 1 and 2: writes the markers that end transactions.
 //!
-//! Coordinators send it to the leaders of partitions. `kafka-transactions abort` sends it too, to end a
-//! transaction that hangs.
+//! Coordinators send it to the leaders of partitions. `kafka-transactions abort` sends it too, to
+//! end a transaction that hangs.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Writes each commit or abort marker to its partitions, and responds with each partition's result, grouped by topic.
+/// Writes each commit or abort marker to its partitions, and responds with each partition's result,
+/// grouped by topic.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -124,8 +124,8 @@ fn check_subscription<'a>(
         .and_then(|()| topics.try_for_each(|topic| authorizer.check_topic(Describe, topic)))
 }
 
-/// Checks that a streams member may use the group and its topology's topics. It also needs `Create` for missing internal topics,
-/// because the broker creates them on its behalf.
+/// Checks that a streams member may use the group and its topology's topics. It also needs `Create`
+/// for missing internal topics, because the broker creates them on its behalf.
 fn check_topology(
     authorizer: &RequestAuthorizer,
     group: &str,
@@ -156,7 +156,9 @@ fn check_topology(
         .try_for_each(|name| authorizer.check_create_topic(name))
 }
 
-/// Authorizes OffsetFetch from version 8: removes denied groups and topics from the request, and adds their errors to the response. A request for all topics of a group gets only those that the client may describe.
+/// Authorizes OffsetFetch from version 8: removes denied groups and topics from the request, and
+/// adds their errors to the response. A request for all topics of a group gets only those that the
+/// client may describe.
 fn authorize_batched_offset_fetch(
     request: &mut OffsetFetchRequest,
     authorizer: &RequestAuthorizer,

@@ -103,7 +103,9 @@ rows! {
     );
 }
 
-/// Authorizes Metadata. A topic needs Describe, whether it exists or not, and Create if asking for it would auto-create it. Denied topics get an error, and a listing of all topics leaves them out.
+/// Authorizes Metadata. A topic needs Describe, whether it exists or not, and Create if asking for
+/// it would auto-create it. Denied topics get an error, and a listing of all topics leaves them
+/// out.
 fn authorize_metadata(
     request: &mut MetadataRequest,
     authorizer: &RequestAuthorizer,
@@ -142,7 +144,8 @@ fn authorize_metadata(
         }
     }
 
-    // The handler runs even if all topics are denied, because the client needs the brokers. But in version 0 it would read the empty list as all topics.
+    // The handler runs even if all topics are denied, because the client needs the brokers. But in
+    // version 0 it would read the empty list as all topics.
     let is_all_denied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     let is_listing = request.topics.as_ref().is_none_or(Vec::is_empty);
     filter_response(
@@ -174,7 +177,8 @@ fn authorize_metadata(
     )
 }
 
-/// Checks `action` on the resource of a config request. Topics and groups have their own ACLs. All other types, such as brokers, need the permission on the cluster.
+/// Checks `action` on the resource of a config request. Topics and groups have their own ACLs. All
+/// other types, such as brokers, need the permission on the cluster.
 fn check_config_resource(
     authorizer: &RequestAuthorizer,
     action: Action,

@@ -57,7 +57,8 @@ rows! {
     });
 }
 
-/// Authorizes AddPartitionsToTxn before version 4. If one topic is denied, no partition is added, and the others get `OperationNotAttempted`.
+/// Authorizes AddPartitionsToTxn before version 4. If one topic is denied, no partition is added,
+/// and the others get `OperationNotAttempted`.
 fn authorize_add_partitions(
     request: &AddPartitionsToTxnRequest,
     authorizer: &RequestAuthorizer,

@@ -1,4 +1,5 @@
-//! Fetches of records that are not in memory: they return the same bytes, and no other client waits.
+//! Fetches of records that are not in memory: they return the same bytes, and no other client
+//! waits.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Tests a whole broker on a simulated machine, through raw frames.
 //!
 //! They cover what a client can see: the versions that are served, quirks that old clients rely on,
-//! invalid bytes, and the behaviour of each API. Expected errors and messages are those of Apache Kafka
-//! 4.3.1.
+//! invalid bytes, and the behaviour of each API. Expected errors and messages are those of Apache
+//! Kafka 4.3.1.
 
 mod cluster;
 mod cold;

@@ -1,5 +1,5 @@
-//! Consumer, share and streams groups: the fields on the wire, and what the broker adds to the state
-//! machine. The rules themselves are tested in `coordinators`.
+//! Consumer, share and streams groups: the fields on the wire, and what the broker adds to the
+//! state machine. The rules themselves are tested in `coordinators`.
 
 use std::time::Duration;
 

@@ -25,7 +25,8 @@ fn hold_sync_under(disk: &Arc<SimDisk>, dir: &'static str, held: Receiver<()>) {
     disk.stall_sync(1, Box::new(meanwhile));
 }
 
-/// After a timeout, a producer without idempotence sends stored records again, and they are duplicated.
+/// After a timeout, a producer without idempotence sends stored records again, and they are
+/// duplicated.
 #[tokio::test]
 async fn the_timeout_is_not_for_the_disk_of_the_broker() {
     let node = Node::start().await;

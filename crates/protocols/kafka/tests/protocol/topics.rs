@@ -504,7 +504,8 @@ async fn topics_grow() {
     );
 }
 
-/// A group's partition depends on the number of partitions. With more, its offsets would not be found.
+/// A group's partition depends on the number of partitions. With more, its offsets would not be
+/// found.
 #[tokio::test]
 async fn the_offsets_topic_does_not_grow() {
     let node = Node::start().await;

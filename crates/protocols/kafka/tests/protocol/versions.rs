@@ -1,4 +1,5 @@
-//! The broker serves exactly the versions that it advertises, and answers ApiVersions in every version.
+//! The broker serves exactly the versions that it advertises, and answers ApiVersions in every
+//! version.
 
 use wire::generate::{Dice, Generate};
 use wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
@@ -69,8 +70,8 @@ use crate::node::{Node, raw};
 /// Random requests of each version and API.
 const ROLLS: usize = 5;
 
-/// Sends default and random requests in every version, and removes the API from the list of advertised
-/// ones.
+/// Sends default and random requests in every version, and removes the API from the list of
+/// advertised ones.
 async fn ask<R: Request + Generate>(
     node: &Node,
     advertised: &mut Vec<ApiVersion>,

@@ -176,7 +176,8 @@ impl From<Summary> for MqttSession {
     }
 }
 
-/// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
+/// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the
+/// message may have only the start.
 fn to_api_message(
     RetainedMessage {
         timestamp, message, ..
@@ -272,7 +273,8 @@ async fn disconnect(call: Call, (): ()) -> Result<()> {
     Ok(agent(&call).disconnect(call.path_param("client")).await?)
 }
 
-/// Lists one level of the tree of retained messages: the messages directly under a prefix, and the longer prefixes.
+/// Lists one level of the tree of retained messages: the messages directly under a prefix, and the
+/// longer prefixes.
 async fn names(
     call: Call,
     Query(PrefixQuery { prefix }): Query<PrefixQuery>,

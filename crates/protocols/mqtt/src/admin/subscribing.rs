@@ -71,7 +71,8 @@ impl MqttAgent {
 }
 
 impl Subscriber for CliSubscriber {
-    /// Waits for messages, and returns those that are ready, up to about `RECEIVED_BYTES_MAX`. Expired ones are skipped. Fails once the session is evicted.
+    /// Waits for messages, and returns those that are ready, up to about `RECEIVED_BYTES_MAX`.
+    /// Expired ones are skipped. Fails once the session is evicted.
     fn next_messages(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let CliSubscriber(session) = self;
         Box::pin(poll_fn(|context| {

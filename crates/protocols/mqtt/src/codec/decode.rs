@@ -26,7 +26,8 @@ pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, Fault> {
     }))
 }
 
-/// Decodes the first packet of a connection. An error comes with the version in which to respond, if the peer speaks MQTT.
+/// Decodes the first packet of a connection. An error comes with the version in which to respond,
+/// if the peer speaks MQTT.
 pub fn connect(frame: &Bytes) -> Result<Connect, (Option<Version>, Fault)> {
     let (name, level, reader) = decode_protocol_header(frame).map_err(|error| (None, error))?;
     let version = match (name, level & !BRIDGE_FLAG) {
@@ -44,7 +45,8 @@ pub fn connect(frame: &Bytes) -> Result<Connect, (Option<Version>, Fault)> {
     decode_connect_fields(reader, version, level).map_err(|error| (Some(version), error))
 }
 
-/// Reads the start of a CONNECT. Returns the protocol name, the protocol level, and a reader of the remaining fields.
+/// Reads the start of a CONNECT. Returns the protocol name, the protocol level, and a reader of the
+/// remaining fields.
 fn decode_protocol_header(frame: &Bytes) -> Result<(&str, u8, Reader<'_>), Fault> {
     let (first_byte, mut reader) = Reader::open(frame)?;
     PROTOCOL_ERROR.ensure(first_byte == 0x10, "the first packet is not CONNECT")?;
@@ -111,7 +113,8 @@ fn decode_connect_fields(
     let password = has_password.then(|| reader.binary()).transpose()?;
     reader.ensure_end()?;
 
-    // Before version 5, a session without the clean flag never expires. In version 5, the default expiry is 0.
+    // Before version 5, a session without the clean flag never expires. In version 5, the default
+    // expiry is 0.
     let default_expiry = if is_clean || version == Version::V5 {
         0
     } else {
@@ -132,7 +135,8 @@ fn decode_connect_fields(
     })
 }
 
-/// Decodes the will in the payload of a CONNECT. Its QoS and retain flag come from the connect flags.
+/// Decodes the will in the payload of a CONNECT. Its QoS and retain flag come from the connect
+/// flags.
 fn decode_will(
     reader: &mut Reader<'_>,
     version: Version,
@@ -171,10 +175,12 @@ fn decode_will(
     }))
 }
 
-/// Decodes a complete packet that follows CONNECT. Its first byte has the packet type and the flags.
+/// Decodes a complete packet that follows CONNECT. Its first byte has the packet type and the
+/// flags.
 pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     let (first_byte, mut reader) = Reader::open(frame)?;
-    // Version 3.1 sets the DUP flag on any packet that is sent again, so clear it for PUBREL, SUBSCRIBE and UNSUBSCRIBE.
+    // Version 3.1 sets the DUP flag on any packet that is sent again, so clear it for PUBREL,
+    // SUBSCRIBE and UNSUBSCRIBE.
     let first_byte = if version == Version::V31 && matches!(first_byte, 0x6A | 0x8A | 0xAA) {
         first_byte & !DUP_FLAG
     } else {
@@ -214,7 +220,8 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     reader.ensure_end().map(|()| packet)
 }
 
-/// Decodes a PUBLISH. `first_byte` is the packet's first byte, which has the DUP flag, the QoS and the retain flag.
+/// Decodes a PUBLISH. `first_byte` is the packet's first byte, which has the DUP flag, the QoS and
+/// the retain flag.
 fn decode_publish(
     mut reader: Reader<'_>,
     version: Version,
@@ -280,7 +287,8 @@ fn decode_ack(reader: &mut Reader<'_>, version: Version, kind: Ack) -> Result<Pa
     Ok(Packet::Ack(kind, packet_id, reason))
 }
 
-/// Reads an optional reason code. A packet without one, as in all versions before 5, reports success.
+/// Reads an optional reason code. A packet without one, as in all versions before 5, reports
+/// success.
 fn decode_reason_code(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
     if version == Version::V5 && !reader.is_empty() {
         reader.byte().map(Reason)
@@ -289,7 +297,8 @@ fn decode_reason_code(reader: &mut Reader<'_>, version: Version) -> Result<Reaso
     }
 }
 
-/// Decodes a SUBSCRIBE. In version 5, an invalid topic filter becomes `None`, so that the SUBACK can refuse it alone.
+/// Decodes a SUBSCRIBE. In version 5, an invalid topic filter becomes `None`, so that the SUBACK
+/// can refuse it alone.
 fn decode_subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.packet_id()?;
     let subscription_id = reader
@@ -314,7 +323,8 @@ fn decode_subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet,
         };
 
         let Some((group, filter)) = split_filter(text) else {
-            // Versions before 5 have no reason code for an invalid filter, so the whole packet is malformed there.
+            // Versions before 5 have no reason code for an invalid filter, so the whole packet is
+            // malformed there.
             return MALFORMED
                 .ensure(version == Version::V5, "a topic filter is not valid")
                 .map(|()| None);
@@ -343,7 +353,8 @@ fn decode_subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet,
     Ok(Packet::Subscribe(packet_id, requests))
 }
 
-/// Calls `read` for each topic filter up to the end of the packet. Fails if there is none, or more than 1,024.
+/// Calls `read` for each topic filter up to the end of the packet. Fails if there is none, or more
+/// than 1,024.
 fn read_filters<'a, T>(
     reader: &mut Reader<'a>,
     read: impl Fn(&mut Reader<'a>) -> Result<T, Fault>,

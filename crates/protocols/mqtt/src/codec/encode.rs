@@ -54,7 +54,8 @@ fn varint_len(value: usize) -> usize {
         .count()
 }
 
-/// Appends a string or binary field after its two-byte length. Every such field has been checked to fit that length.
+/// Appends a string or binary field after its two-byte length. Every such field has been checked to
+/// fit that length.
 fn put_length_prefixed(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     let bytes = bytes.as_ref();
     let len = u16::try_from(bytes.len()).unwrap_or(0);
@@ -81,7 +82,8 @@ fn put_integer_property<const N: usize>(
     );
 }
 
-/// Appends a packet: its first byte, its length, `variable_header`, the properties (in version 5 only), and `payload`.
+/// Appends a packet: its first byte, its length, `variable_header`, the properties (in version 5
+/// only), and `payload`.
 fn put_packet(
     out: &mut Vec<u8>,
     first_byte: u8,
@@ -104,7 +106,8 @@ fn put_packet(
     out.extend_from_slice(payload);
 }
 
-/// Encodes the Reason String property. The result is empty if the property would make the packet larger than `bytes_max`.
+/// Encodes the Reason String property. The result is empty if the property would make the packet
+/// larger than `bytes_max`.
 fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
     /// The most bytes of a CONNACK or DISCONNECT besides the text.
     const PACKET_OVERHEAD_BYTES: usize = 12;
@@ -117,7 +120,8 @@ fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
     properties
 }
 
-/// Appends a CONNACK that accepts the client and announces the broker's limits. MQTT 3.1 has no Session Present flag.
+/// Appends a CONNACK that accepts the client and announces the broker's limits. MQTT 3.1 has no
+/// Session Present flag.
 pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>) {
     let mut properties = Vec::new();
     put_integer_property(
@@ -145,7 +149,8 @@ pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>
     put_packet(out, 0x20, version, [&[flags, 0], &properties, &[]]);
 }
 
-/// Appends a CONNACK that refuses the client. Before version 5, it appends nothing for a reason without a return code there.
+/// Appends a CONNACK that refuses the client. Before version 5, it appends nothing for a reason
+/// without a return code there.
 pub(crate) fn connack_error(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
     let Recipient {
         version,
@@ -181,7 +186,8 @@ pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, error: Fault) 
     }
 }
 
-/// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP. Only MQTT 5 has a reason code, which is omitted on success.
+/// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP. Only MQTT 5 has a reason code, which is omitted on
+/// success.
 pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, packet_id: u16, reason: Reason) {
     let first_byte = match kind {
         Ack::PubAck => 0x40,
@@ -230,7 +236,8 @@ pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, packet_id: u16, reas
     );
 }
 
-/// Appends a PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
+/// Appends a PUBLISH without its payload. Returns false, and writes nothing, if the packet is too
+/// large for the client.
 pub(crate) fn publish(
     out: &mut Vec<u8>,
     recipient: Recipient,

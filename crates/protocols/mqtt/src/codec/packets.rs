@@ -76,7 +76,8 @@ pub struct Fault {
 #[derive(Debug)]
 pub struct Connect {
     pub(crate) version: Version,
-    /// Whether the client is another broker that uses Mosquitto's bridge flag. It must not get its own messages back.
+    /// Whether the client is another broker that uses Mosquitto's bridge flag. It must not get its
+    /// own messages back.
     pub(crate) is_bridge: bool,
     pub(crate) is_clean_start: bool,
     pub(crate) keep_alive_seconds: u16,
@@ -132,7 +133,8 @@ pub enum Ack {
     PubComp,
 }
 
-/// Splits a subscription such as `$share/GROUP/FILTER` into its group, if it is shared, and its filter. `None` if it is invalid.
+/// Splits a subscription such as `$share/GROUP/FILTER` into its group, if it is shared, and its
+/// filter. `None` if it is invalid.
 pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
     let (group, filter) = match text.strip_prefix("$share/") {
         Some(rest) => {

@@ -43,7 +43,8 @@ impl PacketProperties {
     }
 }
 
-/// Decodes MQTT's Variable Byte Integer. Returns its value and its length in bytes, or `None` if its last byte has not arrived.
+/// Decodes MQTT's Variable Byte Integer. Returns its value and its length in bytes, or `None` if
+/// its last byte has not arrived.
 pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Fault> {
     let mut value = 0;
     for (position, byte) in bytes.iter().take(4).enumerate() {
@@ -101,7 +102,8 @@ impl<'a> Reader<'a> {
         text.ok_or(MALFORMED.error("a string is not UTF-8, or has a control character"))
     }
 
-    /// Reads the property list, which is empty before version 5. Only user properties and those in `allowed` are accepted.
+    /// Reads the property list, which is empty before version 5. Only user properties and those in
+    /// `allowed` are accepted.
     pub(super) fn properties(
         &mut self,
         version: Version,
@@ -131,7 +133,8 @@ impl<'a> Reader<'a> {
         Ok(properties)
     }
 
-    /// Reads the value of the property `property_id` into `properties`. A value that the broker does not use is skipped.
+    /// Reads the value of the property `property_id` into `properties`. A value that the broker
+    /// does not use is skipped.
     fn property(
         &mut self,
         property_id: u8,

@@ -1,4 +1,5 @@
-//! What is encoded decodes to the same, and no input panics. `compat/clients/mqtt` checks the standards' statements.
+//! What is encoded decodes to the same, and no input panics. `compat/clients/mqtt` checks the
+//! standards' statements.
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,4 +1,5 @@
-//! All time limits of a connection, on one timer. The timer is set again only if it is due or too late.
+//! All time limits of a connection, on one timer. The timer is set again only if it is due or too
+//! late.
 
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -19,14 +20,16 @@ fn clear_if_expired(deadline: &mut Option<Deadline>) -> bool {
 impl Connection {
     /// Starts the connection's deadlines that apply now, and acts on those that have passed.
     ///
-    /// `is_delivery_blocked` says that the client takes no more messages, because its Receive Maximum or the output buffer is exhausted.
+    /// `is_delivery_blocked` says that the client takes no more messages, because its Receive
+    /// Maximum or the output buffer is exhausted.
     pub(super) fn poll_deadlines(
         &mut self,
         context: &mut Context<'_>,
         is_delivery_blocked: bool,
     ) -> Result<(), CloseReason> {
         self.start_delivery_deadline(is_delivery_blocked);
-        // Only a large incomplete packet has a time limit, because it counts against the node's memory.
+        // Only a large incomplete packet has a time limit, because it counts against the node's
+        // memory.
         if self.input.bytes().len() > UNCOUNTED_INPUT_BYTES {
             self.deadlines
                 .packet
@@ -36,7 +39,8 @@ impl Connection {
         let is_reading_paused = self.request_queue.is_full() || self.input.waits_for_memory();
         let keep_alive_seconds = self.negotiated.keep_alive_seconds;
         if is_reading_paused && self.session.is_waiting_for_disk() && keep_alive_seconds > 0 {
-            // The client's PINGREQ is not being read, so send a PINGRESP unasked every half keep-alive period.
+            // The client's PINGREQ is not being read, so send a PINGRESP unasked every half
+            // keep-alive period.
             let period = Duration::from_millis(500 * u64::from(keep_alive_seconds));
             self.deadlines
                 .pingresp
@@ -59,7 +63,8 @@ impl Connection {
         if clear_if_expired(&mut self.deadlines.save) {
             self.session_saves.request();
         }
-        // Deliveries have stood still for too long, so free the buffered messages. They are read from the log again later.
+        // Deliveries have stood still for too long, so free the buffered messages. They are read
+        // from the log again later.
         if clear_if_expired(&mut self.deadlines.stall) {
             self.deadlines.is_stalled = is_delivery_blocked;
             if is_delivery_blocked {
@@ -72,7 +77,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts the stall deadline if deliveries stand still, because the client takes no messages or the session is paused. When it passes, the session frees its buffered messages.
+    /// Starts the stall deadline if deliveries stand still, because the client takes no messages or
+    /// the session is paused. When it passes, the session frees its buffered messages.
     ///
     /// A client that is already marked as stalled needs no new deadline.
     fn start_delivery_deadline(&mut self, is_delivery_blocked: bool) {
@@ -88,7 +94,8 @@ impl Connection {
         }
     }
 
-    /// Ready when the timer fires. It is set no later than the earliest deadline, and may fire early.
+    /// Ready when the timer fires. It is set no later than the earliest deadline, and may fire
+    /// early.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let deadlines = &mut self.deadlines;
         let candidates = [
@@ -114,7 +121,8 @@ impl Connection {
         Poll::Ready(())
     }
 
-    /// Ends the connection if the client has been silent for too long, or sends a packet too slowly.
+    /// Ends the connection if the client has been silent for too long, or sends a packet too
+    /// slowly.
     fn check_read_timeouts(&mut self, is_reading_paused: bool) {
         let is_silent = clear_if_expired(&mut self.deadlines.keep_alive);
         let is_slow = clear_if_expired(&mut self.deadlines.packet);

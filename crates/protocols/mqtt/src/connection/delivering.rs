@@ -1,8 +1,8 @@
 //! Sends messages to a client within its window, and follows them until they are acknowledged.
 //!
-//! A message is sent again only on a new connection: first of all, in order, with its id and the DUP flag. For QoS 2,
-//! the id is stored before the PUBLISH leaves, and the PUBREC before the PUBREL. Otherwise the client could get the
-//! message twice after this node has died.
+//! A message is sent again only on a new connection: first of all, in order, with its id and the
+//! DUP flag. For QoS 2, the id is stored before the PUBLISH leaves, and the PUBREC before the
+//! PUBREL. Otherwise the client could get the message twice after this node has died.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,7 +34,8 @@ impl Connection {
     /// Whether the client's Receive Maximum and the output buffer allow the next packet.
     pub(super) fn may_deliver(&self) -> bool {
         let has_credit = self.send_window.sent_count() < self.negotiated.in_flight_max.into();
-        // `Source::Arrived` means that the client has the message, so the next packet is a PUBREL. That does not count against the Receive Maximum.
+        // `Source::Arrived` means that the client has the message, so the next packet is a PUBREL.
+        // That does not count against the Receive Maximum.
         let next = self
             .send_window
             .in_flight
@@ -44,7 +45,8 @@ impl Connection {
                 || next.is_some_and(|in_flight| in_flight.sent.source == Source::Arrived))
     }
 
-    /// Sends messages until none is ready, or the send window or the output buffer is full. Returns true in the second case.
+    /// Sends messages until none is ready, or the send window or the output buffer is full. Returns
+    /// true in the second case.
     pub(super) fn poll_deliveries(
         &mut self,
         context: &mut Context<'_>,
@@ -110,9 +112,11 @@ impl Connection {
         self.session.agent().gateway().env().clock.wall_ms()
     }
 
-    /// Sends a new message to the client. Returns false if it has expired or is too large for the client. Such a message is not tried again.
+    /// Sends a new message to the client. Returns false if it has expired or is too large for the
+    /// client. Such a message is not tried again.
     ///
-    /// As with Mosquitto, a client of MQTT 5 gets a copy for each matching subscription. Node-RED depends on that.
+    /// As with Mosquitto, a client of MQTT 5 gets a copy for each matching subscription. Node-RED
+    /// depends on that.
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
         let Delivery {
             message,
@@ -121,7 +125,9 @@ impl Connection {
         } = delivery;
         let (source, mut lease) = match origin {
             Origin::Unshared(source) => (source, None),
-            // The session never retransmits a message of a shared subscription, so it needs no log position for it. The lease holds the message for this member until it is acknowledged.
+            // The session never retransmits a message of a shared subscription, so it needs no log
+            // position for it. The lease holds the message for this member until it is
+            // acknowledged.
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
 
@@ -140,14 +146,16 @@ impl Connection {
             is_sent |= self.send_copy(&message, merged, source, &mut lease, now_ms);
         }
 
-        // The lease is still here if no packet awaits an acknowledgement, as with QoS 0. So settle it now.
+        // The lease is still here if no packet awaits an acknowledgement, as with QoS 0. So settle
+        // it now.
         if let Some(lease) = lease {
             lease.accept();
         }
         is_sent
     }
 
-    /// The most packets that the client gets for one message that matches several of its subscriptions.
+    /// The most packets that the client gets for one message that matches several of its
+    /// subscriptions.
     fn copies_max(&self) -> usize {
         if self.negotiated.version == Version::V5 {
             COPIES_MAX
@@ -156,9 +164,11 @@ impl Connection {
         }
     }
 
-    /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers. Returns false if it is too large for the client.
+    /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers.
+    /// Returns false if it is too large for the client.
     ///
-    /// With QoS 1 or 2, the packet joins the send window (the unacknowledged messages). It takes `lease` along, which is the hold on a shared subscription's message.
+    /// With QoS 1 or 2, the packet joins the send window (the unacknowledged messages). It takes
+    /// `lease` along, which is the hold on a shared subscription's message.
     ///
     /// If the send window is full, the packet is queued there and sent later.
     fn send_copy(
@@ -188,7 +198,8 @@ impl Connection {
                 .collect(),
             source,
         };
-        // Store the packet id before the PUBLISH leaves. Otherwise the client could get the message twice after a failover.
+        // Store the packet id before the PUBLISH leaves. Otherwise the client could get the message
+        // twice after a failover.
         if qos == 2 && self.session_saves.is_persistent {
             self.hold_output_until_saved();
         }
@@ -247,7 +258,8 @@ impl Connection {
         fits
     }
 
-    /// Sends the next unsent packet: a copy that has waited for the send window, or one that an earlier connection has left unacknowledged.
+    /// Sends the next unsent packet: a copy that has waited for the send window, or one that an
+    /// earlier connection has left unacknowledged.
     fn poll_retransmit(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         let index = self.send_window.sent_count();
         let sent = self.send_window.in_flight[index].sent.clone();
@@ -260,7 +272,8 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
 
-        // `Source::Arrived` means that the client has sent PUBREC. Any other message has to be read from the log again.
+        // `Source::Arrived` means that the client has sent PUBREC. Any other message has to be read
+        // from the log again.
         let is_received = sent.source == Source::Arrived;
         // Cancel a running read that is no longer needed.
         self.send_window
@@ -283,7 +296,8 @@ impl Connection {
             }
         }
 
-        // The client has the message, or it cannot be sent again. With QoS 2, the client may still hold the packet id, so a PUBREL frees it.
+        // The client has the message, or it cannot be sent again. With QoS 2, the client may still
+        // hold the packet id, so a PUBREL frees it.
         if sent.qos == 2 {
             self.send_window.unsent_count -= 1;
             self.send_pubrel(index);
@@ -306,7 +320,8 @@ impl Connection {
             (Ack::PubRec, None) if !reason.is_failure() => {
                 self.write_pubrel(packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
             }
-            // Ignore a PUBCOMP that comes before the PUBREC. The PUBREC sets the source to `Arrived`.
+            // Ignore a PUBCOMP that comes before the PUBREC. The PUBREC sets the source to
+            // `Arrived`.
             (Ack::PubComp, Some(index))
                 if self.send_window.in_flight[index].sent.source != Source::Arrived => {}
             (_, Some(index)) => {
@@ -323,7 +338,8 @@ impl Connection {
         }
     }
 
-    /// Marks the QoS 2 message at `index` of the send window as received by the client (`Source::Arrived`), and sends its PUBREL.
+    /// Marks the QoS 2 message at `index` of the send window as received by the client
+    /// (`Source::Arrived`), and sends its PUBREL.
     ///
     /// A persistent session is saved first, so that the message is not sent again after a failover.
     fn send_pubrel(&mut self, index: usize) {
@@ -334,7 +350,8 @@ impl Connection {
             self.hold_output_until_saved();
         }
 
-        // A message that is not retransmitted yet gets its PUBREL when the retransmission reaches it.
+        // A message that is not retransmitted yet gets its PUBREL when the retransmission reaches
+        // it.
         if index < self.send_window.sent_count() {
             self.write_pubrel(packet_id, Reason::SUCCESS);
         }

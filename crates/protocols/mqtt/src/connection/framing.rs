@@ -6,7 +6,8 @@ use listeners::InputBuffer;
 use crate::codec::frame_len;
 use crate::codec::packets::{Fault, Reason};
 
-/// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is an error with the text `too_large_text`.
+/// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is an error with
+/// the text `too_large_text`.
 pub(crate) fn next_frame(
     input: &mut InputBuffer,
     bytes_max: usize,

@@ -1,4 +1,5 @@
-//! From an accepted socket to a connection with a session: TLS, WebSocket, CONNECT, the login and CONNACK.
+//! From an accepted socket to a connection with a session: TLS, WebSocket, CONNECT, the login and
+//! CONNACK.
 //!
 //! The first bytes tell the transports apart, so one port serves them all.
 
@@ -40,7 +41,8 @@ struct NewConnection {
 
 /// Why a CONNECT is refused.
 struct ConnectError {
-    /// Without a reason, the socket is just closed. Some clients never come back after a CONNACK that refuses them.
+    /// Without a reason, the socket is just closed. Some clients never come back after a CONNACK
+    /// that refuses them.
     reason: Option<Reason>,
     text: String,
 }
@@ -69,7 +71,8 @@ impl From<gateway::Error> for ConnectError {
     }
 }
 
-/// Runs the handshake of an accepted socket, up to its CONNACK. Returns `None` if the client is rejected or has disconnected.
+/// Runs the handshake of an accepted socket, up to its CONNACK. Returns `None` if the client is
+/// rejected or has disconnected.
 pub(crate) async fn open(
     gateway: Arc<Gateway>,
     stream: Stream,
@@ -212,7 +215,8 @@ impl NewConnection {
         poll_fn(|context| self.input.poll_fill(context, &mut self.stream)).await
     }
 
-    /// Completes only if the client closes its socket while it waits for its CONNACK. In a reconnect storm, a client may time out before the broker gets to it.
+    /// Completes only if the client closes its socket while it waits for its CONNACK. In a
+    /// reconnect storm, a client may time out before the broker gets to it.
     async fn closed_by_client(&mut self) {
         sleep(ABANDONED_AFTER).await;
         // Any further bytes from the client show that it is still there.

@@ -23,7 +23,8 @@ pub(super) struct RequestQueue {
     pub(super) unreleased: BTreeMap<u16, u32>,
     /// The ids in `received` that a recovered session began with, until the client uses them again.
     pub(super) recovered_ids: BTreeSet<u16>,
-    /// Whether the shard has reserved space for the first queued retained message. `None` until it has been asked.
+    /// Whether the shard has reserved space for the first queued retained message. `None` until it
+    /// has been asked.
     pub(super) has_retained_space: Option<bool>,
     /// How many outboxes the session has had.
     pub(super) outbox_count: u64,
@@ -74,7 +75,10 @@ pub(super) enum Outcome {
 impl RequestQueue {
     /// Creates an empty queue from a session's stored state.
     ///
-    /// `unreleased` has the packet id and the checksum of each incoming QoS 2 message that awaits its PUBREL. `outbox_count` is the number of QoS 2 batches that the session has saved. `is_recovered` says that an unclean recovery may have lost newer state, so that those packet ids may be outdated.
+    /// `unreleased` has the packet id and the checksum of each incoming QoS 2 message that awaits
+    /// its PUBREL. `outbox_count` is the number of QoS 2 batches that the session has saved.
+    /// `is_recovered` says that an unclean recovery may have lost newer state, so that those packet
+    /// ids may be outdated.
     pub(super) fn new(
         unreleased: Vec<(u16, u32)>,
         outbox_count: u64,
@@ -99,9 +103,11 @@ impl RequestQueue {
         self.waiting.push_back(QueuedRequest { request, bytes });
     }
 
-    /// Takes the next SUBSCRIBE or UNSUBSCRIBE out of the queue. Normally it has to be first in the queue.
+    /// Takes the next SUBSCRIBE or UNSUBSCRIBE out of the queue. Normally it has to be first in the
+    /// queue.
     ///
-    /// The caller comes here during an append only if that waits for disk space. A subscription change may then overtake the queued messages.
+    /// The caller comes here during an append only if that waits for disk space. A subscription
+    /// change may then overtake the queued messages.
     pub(super) fn take_subscription_change(&mut self) -> Option<Request> {
         let search_limit = if self.active_batch.is_some() {
             usize::MAX
@@ -128,7 +134,9 @@ impl RequestQueue {
         self.waiting.is_empty() && self.active_batch.is_none()
     }
 
-    /// Copies the state of incoming QoS 2 messages into `progress`: the packet ids that await a PUBREL, and the record batches that are being appended (the outbox). The cluster appends those again if this node dies.
+    /// Copies the state of incoming QoS 2 messages into `progress`: the packet ids that await a
+    /// PUBREL, and the record batches that are being appended (the outbox). The cluster appends
+    /// those again if this node dies.
     pub(super) fn save_to(&self, progress: &mut Progress) {
         progress.received = self
             .unreleased
@@ -143,7 +151,8 @@ impl RequestQueue {
         progress.outboxes = self.outbox_count;
     }
 
-    /// Discards the queue of a closed connection, and counts its unstored QoS 0 messages as dropped. Only those have no kind of acknowledgement. The client sends all others again.
+    /// Discards the queue of a closed connection, and counts its unstored QoS 0 messages as
+    /// dropped. Only those have no kind of acknowledgement. The client sends all others again.
     pub(super) fn abandon(self) {
         let waiting = self.waiting.iter().filter(
             |queued| matches!(&queued.request, Request::Publish(_, message) if message.qos == 0),

@@ -19,9 +19,11 @@ pub(super) struct Deadlines {
     pub stall: Option<Deadline>,
     /// Whether the session has freed its messages, because the client takes none.
     pub is_stalled: bool,
-    /// A client whose PINGREQ is not read, because its messages wait for disk space, gets a PINGRESP anyway.
+    /// A client whose PINGREQ is not read, because its messages wait for disk space, gets a
+    /// PINGRESP anyway.
     pub(super) pingresp: Option<Deadline>,
-    /// An evicted connection reads no further. No timer is needed, because it stops once its socket is empty.
+    /// An evicted connection reads no further. No timer is needed, because it stops once its socket
+    /// is empty.
     pub takeover_read: Option<Deadline>,
     /// An evicted connection ends.
     pub forced_close: Option<Deadline>,

@@ -1,7 +1,9 @@
-//! Stores what a client publishes. All queued requests form one request batch, and are acknowledged in order.
+//! Stores what a client publishes. All queued requests form one request batch, and are acknowledged
+//! in order.
 //!
-//! For a persistent session, a request batch with QoS 2 is first saved as the session's outbox. If the node
-//! then dies, the cluster appends the outbox again, and the partitions discard the duplicates.
+//! For a persistent session, a request batch with QoS 2 is first saved as the session's outbox. If
+//! the node then dies, the cluster appends the outbox again, and the partitions discard the
+//! duplicates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,12 +23,14 @@ use crate::metrics::{Dropped, PUBLISHED};
 use crate::session::publishing::{BatchIndexes, RecordBatcher};
 use crate::special::drops_denied_silently;
 
-/// Tells a duplicate from a new message with the same packet id. A client that has lost its state reuses ids without releasing them.
+/// Tells a duplicate from a new message with the same packet id. A client that has lost its state
+/// reuses ids without releasing them.
 fn checksum(message: &Message) -> u32 {
     records::crc::crc32c_parts(&[message.name.as_bytes(), &[0], &message.payload])
 }
 
-/// Whether the client can be sent this acknowledgement. Versions before 5 have no negative acknowledgement, and a message that is not stored is never acknowledged.
+/// Whether the client can be sent this acknowledgement. Versions before 5 have no negative
+/// acknowledgement, and a message that is not stored is never acknowledged.
 fn can_acknowledge(version: Version, kind: Ack, reason: Reason) -> bool {
     version == Version::V5 || kind == Ack::PubComp || !reason.is_failure()
 }
@@ -154,9 +158,12 @@ impl RequestBatchBuilder<'_> {
         }
     }
 
-    /// Whether the limit on the total size of retained messages has space for `message`. A message that retains nothing always passes.
+    /// Whether the limit on the total size of retained messages has space for `message`. A message
+    /// that retains nothing always passes.
     ///
-    /// The node first uses its allowance: bytes that the MQTT topic's shard has granted in advance. If that is too small, the message is deferred until the shard has reserved space. That reservation can run only before the first request of a batch.
+    /// The node first uses its allowance: bytes that the MQTT topic's shard has granted in advance.
+    /// If that is too small, the message is deferred until the shard has reserved space. That
+    /// reservation can run only before the first request of a batch.
     fn may_retain(&mut self, message: &Message) -> Result<bool, Deferred> {
         if !message.is_retained || message.payload.is_empty() {
             return Ok(true);
@@ -184,7 +191,8 @@ impl RequestBatchBuilder<'_> {
     }
 }
 
-/// Whether this is a rejection that the client's MQTT version cannot express, so that the connection has to close instead.
+/// Whether this is a rejection that the client's MQTT version cannot express, so that the
+/// connection has to close instead.
 fn ends_connection(version: Version, ack: &PendingAck) -> bool {
     match (ack.kind, &ack.outcome) {
         (Some(kind), Outcome::Decided(reason)) => !can_acknowledge(version, kind, *reason),
@@ -202,7 +210,8 @@ impl Connection {
             alias,
             message_expiry_seconds,
         } = publish;
-        // An unclean recovery of the session may have lost the PUBREL that freed this packet id. So its first use without the DUP flag is a new message, even with the same content.
+        // An unclean recovery of the session may have lost the PUBREL that freed this packet id. So
+        // its first use without the DUP flag is a new message, even with the same content.
         if message.qos == 2 && self.request_queue.recovered_ids.remove(&packet_id) && !is_dup {
             self.request_queue.unreleased.remove(&packet_id);
         }
@@ -225,7 +234,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Processes the queued requests until one has to wait. Returns a request that the caller has to await, if there is one.
+    /// Processes the queued requests until one has to wait. Returns a request that the caller has
+    /// to await, if there is one.
     pub(super) fn poll_requests(
         &mut self,
         context: &mut Context<'_>,
@@ -273,7 +283,8 @@ impl Connection {
         }
     }
 
-    /// Begins a request batch with at least one waiting request, or returns the blocking request that has to run first.
+    /// Begins a request batch with at least one waiting request, or returns the blocking request
+    /// that has to run first.
     fn begin_request_batch(&mut self) -> Result<Option<BlockingRequest>, CloseReason> {
         let agent = self.session.agent();
         let config = agent.gateway().config();
@@ -300,7 +311,8 @@ impl Connection {
             builder.request_batch.acks.push(ack);
             self.request_queue.waiting.pop_front();
 
-            // The client repeats all that follows after it has reconnected, so none of that may be stored.
+            // The client repeats all that follows after it has reconnected, so none of that may be
+            // stored.
             if is_last {
                 break;
             }
@@ -312,7 +324,8 @@ impl Connection {
             has_qos_2,
             ..
         } = builder;
-        // A persistent session first saves its QoS 2 batches as its outbox, so that the cluster can append them again if this node dies.
+        // A persistent session first saves its QoS 2 batches as its outbox, so that the cluster can
+        // append them again if this node dies.
         let is_persistent = self.session_saves.is_persistent;
         let is_outbox = has_qos_2 && is_persistent;
         let packed_batches =
@@ -339,7 +352,8 @@ impl Connection {
         Ok(None)
     }
 
-    /// Acknowledges the requests of the active request batch. `outcomes` has the result of appending each of its record batches.
+    /// Acknowledges the requests of the active request batch. `outcomes` has the result of
+    /// appending each of its record batches.
     fn finish_request_batch(
         &mut self,
         outcomes: Vec<gateway::Result<()>>,
@@ -350,7 +364,8 @@ impl Connection {
                 error.record_if_limit_exceeded("mqtt");
                 Ok(Reason::IMPLEMENTATION_SPECIFIC_ERROR)
             }
-            // The messages may be stored or not. The request batch stays, so that the session keeps its outbox.
+            // The messages may be stored or not. The request batch stays, so that the session keeps
+            // its outbox.
             Err(error) => Err(error),
         };
 
@@ -392,7 +407,8 @@ impl Connection {
             };
 
             let Some(kind) = kind else { continue };
-            // Stored messages after a rejected one are still acknowledged, or each reconnect would store them again.
+            // Stored messages after a rejected one are still acknowledged, or each reconnect would
+            // store them again.
             if can_acknowledge(self.negotiated.version, kind, reason) {
                 encode::ack(
                     self.output.tail(),
@@ -412,7 +428,8 @@ impl Connection {
 
     /// Counts a message that its topic has rejected.
     ///
-    /// With QoS 2 (a PUBREC), the client may reuse the packet id after the rejection. So this frees the id, and a persistent session stores that before the PUBREC is sent.
+    /// With QoS 2 (a PUBREC), the client may reuse the packet id after the rejection. So this frees
+    /// the id, and a persistent session stores that before the PUBREC is sent.
     fn handle_rejected_publish(&mut self, kind: Option<Ack>, packet_id: u16) {
         Dropped::Refused.count();
         if kind != Some(Ack::PubRec) {

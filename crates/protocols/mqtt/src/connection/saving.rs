@@ -1,6 +1,8 @@
-//! Stores the session: before a packet whose effect must outlive the node, and otherwise once a second.
+//! Stores the session: before a packet whose effect must outlive the node, and otherwise once a
+//! second.
 //!
-//! Saves have numbers, and one is under way at a time. All changes that come meanwhile share the next.
+//! Saves have numbers, and one is under way at a time. All changes that come meanwhile share the
+//! next.
 
 use std::task::{Context, Poll};
 
@@ -26,7 +28,8 @@ impl Connection {
         }
     }
 
-    /// Requests a save of the session, and returns once all its changes so far are stored. Saves are numbered, and one runs at a time.
+    /// Requests a save of the session, and returns once all its changes so far are stored. Saves
+    /// are numbered, and one runs at a time.
     pub(super) async fn save_now(&mut self) -> Result<(), CloseReason> {
         let save_number = self.session_saves.request();
         std::future::poll_fn(|context| {
@@ -51,13 +54,15 @@ impl Connection {
             self.deadlines.save = None;
 
             self.poll_save(context)?;
-            // If the save has finished at once, poll again, so that the packets that waited for it are sent.
+            // If the save has finished at once, poll again, so that the packets that waited for it
+            // are sent.
             self.needs_another_poll |= self.session_saves.running.is_none();
         }
         Ok(())
     }
 
-    /// Polls the running save of the session, if there is one, and counts it as completed when it succeeds.
+    /// Polls the running save of the session, if there is one, and counts it as completed when it
+    /// succeeds.
     pub(super) fn poll_save(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if let Some(save) = &mut self.session_saves.running
             && let Poll::Ready(outcome) = save.poll_unpin(context)

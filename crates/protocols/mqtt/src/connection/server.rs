@@ -79,11 +79,13 @@ impl Server {
             });
     }
 
-    /// Stores all sessions, and ends all connections. Call it while the node still leads its partitions, because the sessions are written to them.
+    /// Stores all sessions, and ends all connections. Call it while the node still leads its
+    /// partitions, because the sessions are written to them.
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
         let storing = disconnect_all_gracefully(&self.gateway);
-        // A node that has lost its cluster cannot store sessions. It waits only long enough to send DISCONNECT.
+        // A node that has lost its cluster cannot store sessions. It waits only long enough to send
+        // DISCONNECT.
         let is_unavailable = self.gateway.unavailable_reason().is_some();
         let wait = if is_unavailable {
             STOP_TIME / 20
@@ -95,7 +97,8 @@ impl Server {
     }
 }
 
-/// Disconnects all clients once the node has been unable to serve for too long, as in a network partition. Its subscribers would otherwise wait for ever, because it still answers their pings.
+/// Disconnects all clients once the node has been unable to serve for too long, as in a network
+/// partition. Its subscribers would otherwise wait for ever, because it still answers their pings.
 async fn evict_when_unavailable(gateway: Arc<Gateway>) {
     const PERIOD: Duration = Duration::from_secs(1);
     let mut unavailable_seconds = 0;

@@ -34,7 +34,8 @@ impl RequestedSubscription {
         }
     }
 
-    /// The reason code in the SUBACK: the granted QoS, or an error. An exceeded limit is logged and counted.
+    /// The reason code in the SUBACK: the granted QoS, or an error. An exceeded limit is logged and
+    /// counted.
     ///
     /// `full_shares` names the shared subscriptions that took no further member.
     fn reason(self, outcome: &gateway::Result<()>, full_shares: &[Arc<str>]) -> Reason {
@@ -53,7 +54,8 @@ impl RequestedSubscription {
 }
 
 impl Connection {
-    /// Carries out a SUBSCRIBE, and queues its SUBACK. `None` stands for a filter that is not valid.
+    /// Carries out a SUBSCRIBE, and queues its SUBACK. `None` stands for a filter that is not
+    /// valid.
     pub(super) async fn subscribe(
         &mut self,
         packet_id: u16,
@@ -64,7 +66,8 @@ impl Connection {
             .map(|request| request.as_ref().map(RequestedSubscription::of))
             .collect();
         let mut requests: Vec<_> = requests.into_iter().flatten().collect();
-        // A Mosquitto bridge must not get its own messages back, and needs their retain flags. A shared subscription cannot have No Local.
+        // A Mosquitto bridge must not get its own messages back, and needs their retain flags. A
+        // shared subscription cannot have No Local.
         if self.negotiated.is_bridge {
             for SubscriptionRequest {
                 subscription,
@@ -111,12 +114,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Delays the next SUBACK or UNSUBACK until changed subscriptions are stored, unless the session is large and not persistent.
+    /// Delays the next SUBACK or UNSUBACK until changed subscriptions are stored, unless the
+    /// session is large and not persistent.
     fn hold_ack_until_saved(&mut self) {
         if !self.session.has_unsaved_subscriptions() {
             return;
         }
-        // Each save writes all subscriptions, which is costly for a large session. A session that is not persistent is saved only so that operators can see it, so its save can wait.
+        // Each save writes all subscriptions, which is costly for a large session. A session that
+        // is not persistent is saved only so that operators can see it, so its save can wait.
         if !self.session_saves.is_persistent
             && self.session.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX
         {

@@ -31,7 +31,8 @@ pub(super) struct Reread {
 /// A message that the client has not acknowledged.
 pub(super) struct InFlight {
     pub(super) sent: SentMessage,
-    /// The value of [`SendWindow::issued_ids`] when the message got its id, or 0 if it is from an earlier connection.
+    /// The value of [`SendWindow::issued_ids`] when the message got its id, or 0 if it is from an
+    /// earlier connection.
     pub(super) sequence: u64,
     /// Set for a message of a shared subscription. Such a message ends with the connection.
     pub(super) lease: Option<Lease>,
@@ -40,9 +41,12 @@ pub(super) struct InFlight {
 }
 
 impl SendWindow {
-    /// Creates the window of unacknowledged messages from a session's stored state. All of `sent` has to be retransmitted, and new packet ids follow `last_id`.
+    /// Creates the window of unacknowledged messages from a session's stored state. All of `sent`
+    /// has to be retransmitted, and new packet ids follow `last_id`.
     pub(super) fn new(sent: Vec<SentMessage>, last_id: u16, is_stale: bool) -> SendWindow {
-        // A stale session has lost the changes after its last save. The client may still hold ids from that time, so skip half of the id space. The counter starts one full cycle ahead, so that `next_packet_id` checks for collisions with the stored messages.
+        // A stale session has lost the changes after its last save. The client may still hold ids
+        // from that time, so skip half of the id space. The counter starts one full cycle ahead, so
+        // that `next_packet_id` checks for collisions with the stored messages.
         let issued =
             PACKET_ID_COUNT + u64::from(last_id) + if is_stale { PACKET_ID_COUNT / 2 } else { 0 };
         let in_flight: VecDeque<_> = sent
@@ -62,7 +66,8 @@ impl SendWindow {
         }
     }
 
-    /// Copies the messages in flight into the session's `progress`, except those of shared subscriptions.
+    /// Copies the messages in flight into the session's `progress`, except those of shared
+    /// subscriptions.
     pub(super) fn save_to(&self, progress: &mut Progress) {
         let unshared = self
             .in_flight
@@ -85,7 +90,8 @@ impl SendWindow {
     pub(super) fn next_packet_id(&mut self) -> u16 {
         loop {
             self.issued_ids += 1;
-            // An id can be in use only if the counter has gone through all ids since the oldest message in flight got its own.
+            // An id can be in use only if the counter has gone through all ids since the oldest
+            // message in flight got its own.
             let may_collide = self
                 .in_flight
                 .front()
@@ -101,7 +107,8 @@ impl SendWindow {
         }
     }
 
-    /// How many of the messages were sent on this connection. That is also the index of the first unsent one.
+    /// How many of the messages were sent on this connection. That is also the index of the first
+    /// unsent one.
     pub(super) fn sent_count(&self) -> usize {
         self.in_flight.len() - self.unsent_count
     }

@@ -1,4 +1,5 @@
-//! The client of the session shards, and this node's own shards and inboxes. It acts with a node's permissions.
+//! The client of the session shards, and this node's own shards and inboxes. It acts with a node's
+//! permissions.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use super::rpc::{Evict, ShardRequest};
 use super::shards::LocalShards;
 use crate::machine::{Page, PartitionOffsets, Reply, Request, SessionHolder};
 
-/// How long a connection has to hand its session over. After that, the session goes on from its last save.
+/// How long a connection has to hand its session over. After that, the session goes on from its
+/// last save.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most attempts to tell an unresponsive node that it has lost sessions.
 const EVICTIONS_MAX: usize = 200;
@@ -32,7 +34,8 @@ pub(crate) struct ShardClient {
     internal_client: Arc<InternalClient>,
     /// The shards that this node leads.
     pub local_shards: LocalShards,
-    /// For each shard, the bytes of retained messages that this node may still store without a reservation, and until when. The lock is held for a look-up.
+    /// For each shard, the bytes of retained messages that this node may still store without a
+    /// reservation, and until when. The lock is held for a look-up.
     pub(super) allowances:
         parking_lot::Mutex<std::collections::BTreeMap<i32, (usize, env::clock::Deadline)>>,
     /// The connections that hold sessions.
@@ -69,7 +72,8 @@ impl ShardClient {
         self.inboxes.evict(&self.inboxes.tokens(), reason).await;
     }
 
-    /// Waits until no shard of this node has a session task under way. A will whose task is interrupted would be published twice.
+    /// Waits until no shard of this node has a session task under way. A will whose task is
+    /// interrupted would be published twice.
     pub(crate) async fn wait_for_session_tasks(&self) {
         loop {
             let mut is_busy = false;
@@ -82,7 +86,8 @@ impl ShardClient {
         }
     }
 
-    /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
+    /// The end offsets of partitions. Every record acknowledged before the call is below them,
+    /// unless an open transaction holds it back.
     pub(crate) async fn end_offsets(
         &self,
         partitions: &[MappedPartition],
@@ -133,12 +138,14 @@ impl ShardClient {
         Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
     }
 
-    /// Sends a request to the shard that owns `key`: a client id, a shared subscription or an MQTT topic name.
+    /// Sends a request to the shard that owns `key`: a client id, a shared subscription or an MQTT
+    /// topic name.
     pub(crate) async fn call(&self, key: &str, request: Request) -> Result<Reply> {
         self.call_shard(self.shard_of(key)?, request).await
     }
 
-    /// Sends a request to the shard that owns `key` on behalf of a connection, and waits while the shard's disk is full.
+    /// Sends a request to the shard that owns `key` on behalf of a connection, and waits while the
+    /// shard's disk is full.
     pub(crate) async fn call_with_backpressure(
         &self,
         flow: &WriteFlow,
@@ -161,9 +168,11 @@ impl ShardClient {
         .await
     }
 
-    /// Sends a request to the leader of shard `shard_index`, which is a partition of the sessions topic.
+    /// Sends a request to the leader of shard `shard_index`, which is a partition of the sessions
+    /// topic.
     ///
-    /// The serialized requests and replies omit some fields, such as leader epochs. So these travel in an envelope, which this adds and removes.
+    /// The serialized requests and replies omit some fields, such as leader epochs. So these travel
+    /// in an envelope, which this adds and removes.
     async fn call_shard_until(
         &self,
         shard_index: i32,
@@ -198,9 +207,11 @@ impl ShardClient {
         .await
     }
 
-    /// Fetches the next page of retained messages that match `filter`, from all shards that can have some, and merges them by MQTT topic.
+    /// Fetches the next page of retained messages that match `filter`, from all shards that can
+    /// have some, and merges them by MQTT topic.
     ///
-    /// Each shard first catches up to the log offsets in `barrier`. The page begins after the MQTT topic `after`.
+    /// Each shard first catches up to the log offsets in `barrier`. The page begins after the MQTT
+    /// topic `after`.
     pub(crate) async fn fetch_retained(
         &self,
         filter: &str,
@@ -229,7 +240,8 @@ impl ShardClient {
             merged.resume = merged.resume.into_iter().chain(page.resume).min();
         }
 
-        // Each shard's page ends at its own `resume` topic. Cut the result at the earliest of those, because that shard's later messages are still missing.
+        // Each shard's page ends at its own `resume` topic. Cut the result at the earliest of
+        // those, because that shard's later messages are still missing.
         merged.found.retain(|retained| {
             merged
                 .resume
@@ -242,7 +254,8 @@ impl ShardClient {
         Ok(merged)
     }
 
-    /// Tells a connection to release its session. This is retried in the background if the connection's node does not confirm it soon.
+    /// Tells a connection to release its session. This is retried in the background if the
+    /// connection's node does not confirm it soon.
     pub(crate) async fn evict(self: &Arc<ShardClient>, holder: SessionHolder, reason: Eviction) {
         let node = NodeId(holder.node);
         if !self.try_evict(node, vec![holder.token], reason).await {
@@ -252,7 +265,8 @@ impl ShardClient {
 
     /// Keeps telling `node` in the background to end the connections with these tokens.
     ///
-    /// A node that was frozen or cut off may still have connections whose sessions have moved elsewhere.
+    /// A node that was frozen or cut off may still have connections whose sessions have moved
+    /// elsewhere.
     pub(crate) fn evict_later(
         self: &Arc<ShardClient>,
         node: NodeId,
@@ -270,7 +284,8 @@ impl ShardClient {
         });
     }
 
-    /// Tells `node` once to end the connections with these tokens. Returns whether it has confirmed that in time.
+    /// Tells `node` once to end the connections with these tokens. Returns whether it has confirmed
+    /// that in time.
     async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, reason: Eviction) -> bool {
         let request = Evict(tokens, reason);
         self.node().image().is_alive(node)

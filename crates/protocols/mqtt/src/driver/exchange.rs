@@ -1,4 +1,5 @@
-//! Chooses the queues of `amq.topic` that get a copy of an MQTT message. Denials on either side, and topic permissions, leave copies out.
+//! Chooses the queues of `amq.topic` that get a copy of an MQTT message. Denials on either side,
+//! and topic permissions, leave copies out.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ pub(crate) struct ExchangeTopic<'a> {
 }
 
 impl ExchangeTopic<'_> {
-    /// The AMQP queues to which the exchange `amq.topic` routes a copy of an MQTT message with this routing key. `publisher` is a principal and its address.
+    /// The AMQP queues to which the exchange `amq.topic` routes a copy of an MQTT message with this
+    /// routing key. `publisher` is a principal and its address.
     ///
     /// With authentication, it omits the queues that an ACL or a topic permission denies.
     pub(crate) fn queues<'a>(

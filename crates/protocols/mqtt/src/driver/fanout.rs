@@ -1,7 +1,8 @@
 //! Follows each partition once for all subscriptions of this node, and fills their inboxes.
 //!
-//! A fetcher holds the lock for reading while it passes a chunk on and moves its position. So whoever holds the lock for
-//! writing knows exactly from which offset a new subscription gets messages.
+//! A fetcher holds the lock for reading while it passes a chunk on and moves its position. So
+//! whoever holds the lock for writing knows exactly from which offset a new subscription gets
+//! messages.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -27,13 +28,14 @@ use crate::metrics::Dropped;
 
 /// How long one read of a fetcher waits.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
-/// Topic mappings reach the nodes at different times, and their clocks differ. So a fetcher begins this much before its mapping appears,
-/// and ends this much after it is removed.
+/// Topic mappings reach the nodes at different times, and their clocks differ. So a fetcher begins
+/// this much before its mapping appears, and ends this much after it is removed.
 pub(crate) const MAPPING_GRACE_MS: i64 = 3_000;
 /// The position of a fetcher that has not found its start yet.
 const UNKNOWN_OFFSET: i64 = -1;
 
-/// Reads each mapped partition once, with one fetcher each, and passes its messages to the inboxes of this node's subscriptions.
+/// Reads each mapped partition once, with one fetcher each, and passes its messages to the inboxes
+/// of this node's subscriptions.
 pub(crate) struct Fanout {
     pub shard_client: Arc<ShardClient>,
     pub shares: Arc<SharedSubscriptions>,
@@ -56,7 +58,8 @@ struct State {
     partitions: HashSet<PartitionId>,
 }
 
-/// A fetcher with its task, which is aborted on drop. `last_needed_ms` is when a subscription last needed it.
+/// A fetcher with its task, which is aborted on drop. `last_needed_ms` is when a subscription last
+/// needed it.
 struct RunningFetcher {
     fetcher: Arc<Fetcher>,
     task: Option<AbortHandle>,
@@ -106,7 +109,8 @@ impl Fanout {
         }
     }
 
-    /// Starts and stops fetchers periodically, as mappings, topics and subscriptions change. It sleeps while nobody subscribes.
+    /// Starts and stops fetchers periodically, as mappings, topics and subscriptions change. It
+    /// sleeps while nobody subscribes.
     pub(crate) async fn maintain_fetchers(self: Arc<Fanout>) {
         loop {
             let is_idle = {
@@ -121,14 +125,17 @@ impl Fanout {
         }
     }
 
-    /// Allocates a subscription key: the number that identifies a subscription on this node. Later subscription keys are larger.
+    /// Allocates a subscription key: the number that identifies a subscription on this node. Later
+    /// subscription keys are larger.
     pub(crate) fn next_subscription_key(&self) -> u64 {
         self.next_subscription_key.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Registers subscriptions, each a subscription key and a filter, for an inbox, and starts the missing fetchers of `partitions`.
+    /// Registers subscriptions, each a subscription key and a filter, for an inbox, and starts the
+    /// missing fetchers of `partitions`.
     ///
-    /// `end_offsets` has recent end offsets of some of those partitions. Returns for each of these the first offset that the inbox gets.
+    /// `end_offsets` has recent end offsets of some of those partitions. Returns for each of these
+    /// the first offset that the inbox gets.
     pub(crate) fn add_subscriptions<'a>(
         self: &Arc<Fanout>,
         inbox: &Arc<Inbox>,
@@ -137,7 +144,8 @@ impl Fanout {
         end_offsets: &PartitionOffsets,
     ) -> PartitionOffsets {
         let mut state = self.state.write();
-        // Refresh before adding the new subscriptions. Otherwise the fetcher of a new partition would start at its end, and older subscriptions would miss its first records.
+        // Refresh before adding the new subscriptions. Otherwise the fetcher of a new partition
+        // would start at its end, and older subscriptions would miss its first records.
         if state.filters.is_empty()
             || partitions
                 .iter()
@@ -157,7 +165,8 @@ impl Fanout {
         self.subscribed.notify_one();
         let start = |mapped: &MappedPartition| {
             let end = partition_value(end_offsets, mapped.id);
-            // Start the fetcher also if its end is unknown, because a session saves its offsets with the epoch of their fetcher.
+            // Start the fetcher also if its end is unknown, because a session saves its offsets
+            // with the epoch of their fetcher.
             if !state.fetchers.contains_key(&mapped.id) {
                 self.start_fetcher(&mut state, mapped, end.unwrap_or(UNKNOWN_OFFSET));
             }
@@ -166,7 +175,8 @@ impl Fanout {
         partitions.iter().filter_map(start).collect()
     }
 
-    /// Unregisters subscriptions, each given as its key and its topic filter. It takes the lock only if there are any.
+    /// Unregisters subscriptions, each given as its key and its topic filter. It takes the lock
+    /// only if there are any.
     pub(crate) fn remove_subscriptions<'a>(
         &self,
         subscriptions: impl Iterator<Item = (u64, &'a str)>,
@@ -187,7 +197,8 @@ impl Fanout {
         }
     }
 
-    /// Switches a session that has caught up in a partition back to the node's shared fetcher, which then fills its inbox from the offset `cursor` on.
+    /// Switches a session that has caught up in a partition back to the node's shared fetcher,
+    /// which then fills its inbox from the offset `cursor` on.
     ///
     /// Returns false, and changes nothing, if the fetcher is past the cursor or has no position.
     pub(crate) fn rejoin(&self, inbox: &Inbox, partition: PartitionId, cursor: i64) -> bool {
@@ -209,7 +220,8 @@ impl Fanout {
         true
     }
 
-    /// The next offset of each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
+    /// The next offset of each partition that this node fetches for subscribers. `accepts_prefix`
+    /// selects the partitions by the MQTT topic prefix that is mapped to their topic.
     pub(crate) fn positions(
         &self,
         accepts_prefix: impl Fn(&str) -> bool,
@@ -224,7 +236,9 @@ impl Fanout {
             .collect()
     }
 
-    /// The leader epoch of the fetch position in each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
+    /// The leader epoch of the fetch position in each partition that this node fetches for
+    /// subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped
+    /// to their topic.
     pub(crate) fn leader_epochs(
         &self,
         accepts_prefix: impl Fn(&str) -> bool,
@@ -239,7 +253,8 @@ impl Fanout {
             .collect()
     }
 
-    /// Whether the partition's log may have been truncated, and its fetcher has not yet found out at which offset.
+    /// Whether the partition's log may have been truncated, and its fetcher has not yet found out
+    /// at which offset.
     pub(crate) fn may_be_truncated(&self, partition: PartitionId) -> bool {
         let fetcher_epoch = self
             .state
@@ -254,7 +269,9 @@ impl Fanout {
         })
     }
 
-    /// Starts a fetcher for each partition that a subscription on this node can match, and stops those that were not needed for `MAPPING_GRACE_MS`. A mapping assigns a prefix of MQTT topics to a Kafka topic.
+    /// Starts a fetcher for each partition that a subscription on this node can match, and stops
+    /// those that were not needed for `MAPPING_GRACE_MS`. A mapping assigns a prefix of MQTT topics
+    /// to a Kafka topic.
     fn refresh_fetchers(self: &Arc<Fanout>, state: &mut State) {
         let now_ms = self.shard_client.now_ms();
         let topics = self
@@ -275,7 +292,9 @@ impl Fanout {
             .retain(|partition| state.filters.overlaps_prefix(&partition.mapping.prefix));
 
         for mapped in subscribed_partitions {
-            // A partition that was created after its mapping is read from offset 0. For any other, the fetcher looks up its start by time, which is less exact because producers choose timestamps.
+            // A partition that was created after its mapping is read from offset 0. For any other,
+            // the fetcher looks up its start by time, which is less exact because producers choose
+            // timestamps.
             let is_newer_than_mapping = state.topics.contains(&mapped.mapping.topic)
                 && !state.partitions.contains(&mapped.id);
             match state.fetchers.get_mut(&mapped.id) {
@@ -303,9 +322,11 @@ impl Fanout {
         state.partitions = partitions;
     }
 
-    /// Spawns the task that fetches a partition for this node's subscribers, from the offset `position` on.
+    /// Spawns the task that fetches a partition for this node's subscribers, from the offset
+    /// `position` on.
     ///
-    /// With `UNKNOWN_OFFSET`, it looks up its start by time: shortly before the topic mappings were last checked, because a new mapping reaches the nodes at different times.
+    /// With `UNKNOWN_OFFSET`, it looks up its start by time: shortly before the topic mappings were
+    /// last checked, because a new mapping reaches the nodes at different times.
     fn start_fetcher(
         self: &Arc<Fanout>,
         state: &mut State,
@@ -332,7 +353,8 @@ impl Fanout {
         );
     }
 
-    /// Reads a fetcher's partition and passes its records to the sessions' inboxes, without end. After a failure, it pauses and retries.
+    /// Reads a fetcher's partition and passes its records to the sessions' inboxes, without end.
+    /// After a failure, it pauses and retries.
     async fn run_fetcher(self: Arc<Fanout>, fetcher: Arc<Fetcher>, since_ms: i64) {
         loop {
             if let Err(error) = self.fetch_once(&fetcher, since_ms).await {
@@ -347,7 +369,8 @@ impl Fanout {
         }
     }
 
-    /// Reads a fetcher's partition once, and passes the records to the inboxes. A fetcher without a position first looks up `since_ms`.
+    /// Reads a fetcher's partition once, and passes the records to the inboxes. A fetcher without a
+    /// position first looks up `since_ms`.
     ///
     /// If the log was truncated, it moves the fetcher and all sessions back instead.
     async fn fetch_once(&self, fetcher: &Arc<Fetcher>, since_ms: i64) -> Result<()> {
@@ -413,9 +436,11 @@ impl Fanout {
     }
 }
 
-/// Matches the fetched records against all topic filters, and pushes one entry to each session inbox that has a match.
+/// Matches the fetched records against all topic filters, and pushes one entry to each session
+/// inbox that has a match.
 ///
-/// A hit is a subscription's key with the indexes of its matching messages in the chunk of decoded records.
+/// A hit is a subscription's key with the indexes of its matching messages in the chunk of decoded
+/// records.
 fn dispatch_to_inboxes(
     state: &State,
     mapped: &MappedPartition,

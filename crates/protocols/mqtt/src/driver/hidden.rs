@@ -1,4 +1,5 @@
-//! Messages of a shared subscription that no member of this node may read, or only one that has stopped taking any.
+//! Messages of a shared subscription that no member of this node may read, or only one that has
+//! stopped taking any.
 //!
 //! Such a message has one of three outcomes:
 //! - a member at another node takes messages and may read it: it goes back to the queue;
@@ -24,10 +25,11 @@ use crate::limits::{SHARED_SUSPEND_TIME, SHARED_WAIT};
 use crate::machine::{LastConnection, MemberLogin, Reply, Request};
 use crate::metrics::Dropped;
 
-/// If a node does not respond which messages its members take, each message is suspended this long per hidden message of its lease. That
-/// avoids a busy loop.
+/// If a node does not respond which messages its members take, each message is suspended this long
+/// per hidden message of its lease. That avoids a busy loop.
 const PAUSE_PER_MESSAGE: Duration = Duration::from_millis(40);
-/// This node pauses its leasing this long per message that it returns for another node. Otherwise it would lease them again itself.
+/// This node pauses its leasing this long per message that it returns for another node. Otherwise
+/// it would lease them again itself.
 const YIELD_PER_MESSAGE: Duration = Duration::from_millis(1);
 /// How often a node with suspended messages asks whether an offline member has left for good.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
@@ -40,8 +42,8 @@ enum ReaderState {
     Ready,
 }
 
-/// The messages of one queue that this node holds back for offline members. They are suspended at the queue's leader, so they cause no
-/// work until the suspension ends.
+/// The messages of one queue that this node holds back for offline members. They are suspended at
+/// the queue's leader, so they cause no work until the suspension ends.
 pub(crate) struct SuspendedMessages {
     /// The name of the shared subscription.
     share: Arc<str>,
@@ -77,9 +79,11 @@ impl SuspendedMessages {
         }
     }
 
-    /// Returns the messages that this node has suspended to the shared subscription's queue, if they may have a consumer now. A new `change_count` means a new member or ACL.
+    /// Returns the messages that this node has suspended to the shared subscription's queue, if
+    /// they may have a consumer now. A new `change_count` means a new member or ACL.
     ///
-    /// It does so at most once per `SHARED_WAIT`, so that a stream of new members causes no busy loop.
+    /// It does so at most once per `SHARED_WAIT`, so that a stream of new members causes no busy
+    /// loop.
     pub(crate) fn release_if_changed(&mut self, change_count: u64) {
         if change_count != self.change_count && self.next_release.has_passed() {
             self.change_count = change_count;
@@ -88,7 +92,9 @@ impl SuspendedMessages {
         }
     }
 
-    /// Returns the suspended messages to the queue if an offline member, for which they wait, has left the shared subscription. It asks the shard for the members at most once per `MEMBERS_PERIOD`.
+    /// Returns the suspended messages to the queue if an offline member, for which they wait, has
+    /// left the shared subscription. It asks the shard for the members at most once per
+    /// `MEMBERS_PERIOD`.
     pub(crate) async fn release_if_member_left(&mut self, shard_client: &ShardClient) {
         if self.messages.is_empty()
             || self.offline_members.is_empty()
@@ -117,9 +123,12 @@ impl SuspendedMessages {
         }
     }
 
-    /// Settles the leased messages of a shared subscription that no member on this node can receive. `undeliverable` has their offsets and MQTT topics.
+    /// Settles the leased messages of a shared subscription that no member on this node can
+    /// receive. `undeliverable` has their offsets and MQTT topics.
     ///
-    /// A message is suspended briefly if a member on another node can receive it, suspended for longer if only an offline member may read it, and dropped if no member may. Returns how many of them no member on any node can receive now.
+    /// A message is suspended briefly if a member on another node can receive it, suspended for
+    /// longer if only an offline member may read it, and dropped if no member may. Returns how many
+    /// of them no member on any node can receive now.
     pub(crate) async fn settle(
         &mut self,
         shard_client: &ShardClient,
@@ -127,7 +136,8 @@ impl SuspendedMessages {
         lease_token: i64,
         undeliverable: Vec<(i64, String)>,
     ) -> usize {
-        // The pause applies if a node does not respond. It grows with the number of messages, which avoids a busy loop.
+        // The pause applies if a node does not respond. It grows with the number of messages, which
+        // avoids a busy loop.
         let pause = PAUSE_PER_MESSAGE * u32::try_from(undeliverable.len().min(256)).unwrap_or(1);
         let names = BTreeSet::from_iter(undeliverable.iter().map(|(_, name)| &**name));
         let readers = self.reader_states(shard_client, topic, names).await;
@@ -178,7 +188,8 @@ impl SuspendedMessages {
         undelivered_count
     }
 
-    /// Finds for each MQTT topic whether a member of the shared subscription that may read it is ready, is offline, or does not exist. Returns `None` if a node does not respond.
+    /// Finds for each MQTT topic whether a member of the shared subscription that may read it is
+    /// ready, is offline, or does not exist. Returns `None` if a node does not respond.
     async fn reader_states<'a>(
         &mut self,
         shard_client: &ShardClient,

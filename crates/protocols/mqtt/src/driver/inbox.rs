@@ -1,7 +1,8 @@
 //! What waits in memory for one session, and where that session stands in each partition.
 //!
-//! A partition is *live* for a session while its fetcher fills the inbox, and *behind* while the session reads the log by
-//! itself. Invariant: the inbox has no chunk of a partition that is behind.
+//! A partition is *live* for a session while its fetcher fills the inbox, and *behind* while the
+//! session reads the log by itself. Invariant: the inbox has no chunk of a partition that is
+//! behind.
 //!
 //! Lock order: the fan-out, then an inbox.
 
@@ -35,7 +36,8 @@ pub(crate) struct Chunk {
     pub end_offset: i64,
     /// About how much memory it keeps alive.
     bytes: usize,
-    /// Keeps the read's last record alive, because the memory budget counts the read for as long as that record lives.
+    /// Keeps the read's last record alive, because the memory budget counts the read for as long as
+    /// that record lives.
     _last: Option<Bytes>,
 }
 
@@ -46,7 +48,8 @@ pub(crate) type Hits = (u64, Arc<[u32]>);
 #[derive(Debug)]
 pub(crate) struct InboxEntry {
     pub chunk: Arc<Chunk>,
-    /// The hits of the first matching subscription. They are apart from `others`, because most sessions have only one.
+    /// The hits of the first matching subscription. They are apart from `others`, because most
+    /// sessions have only one.
     pub first_hits: Hits,
     pub other_hits: Vec<Hits>,
     /// The session has had the messages below this offset.
@@ -69,7 +72,8 @@ struct State {
     capacity_waiters: Vec<Arc<Notify>>,
     /// The session's cursors, sorted by partition. A partition without an entry is live.
     cursors: Vec<PartitionCursor>,
-    /// The offsets at which logs were truncated. The session takes no entry before it has moved its cursors back.
+    /// The offsets at which logs were truncated. The session takes no entry before it has moved its
+    /// cursors back.
     truncations: PartitionOffsets,
     waker: Option<Waker>,
     /// Whether the session has found the inbox empty.
@@ -77,7 +81,8 @@ struct State {
     /// Whether its client has stopped taking messages.
     is_stalled: bool,
     eviction: Option<Eviction>,
-    /// One for each task that waits for the eviction. Dropping them tells those tasks that the session is released.
+    /// One for each task that waits for the eviction. Dropping them tells those tasks that the
+    /// session is released.
     eviction_waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -94,8 +99,8 @@ struct PartitionCursor {
 pub(crate) struct Inboxes(Mutex<HashMap<u64, Arc<Inbox>>>);
 
 impl Chunk {
-    /// Matches the records of a read against `filters`. Returns the chunk and, for each filter with matches, its value in the trie and
-    /// the indexes of its messages in the chunk.
+    /// Matches the records of a read against `filters`. Returns the chunk and, for each filter with
+    /// matches, its value in the trie and the indexes of its messages in the chunk.
     pub(crate) fn match_records<'a, T>(
         filters: &'a FilterTrie<T>,
         MappedPartition { id, mapping }: &MappedPartition,
@@ -153,9 +158,11 @@ impl Chunk {
 }
 
 impl InboxEntry {
-    /// The offset from which the session has to read the log if this entry is discarded: that of its first matching message.
+    /// The offset from which the session has to read the log if this entry is discarded: that of
+    /// its first matching message.
     ///
-    /// The hits of each subscription list the indexes of its matching messages in the chunk of fetched records.
+    /// The hits of each subscription list the indexes of its matching messages in the chunk of
+    /// fetched records.
     fn resume_offset(&self) -> i64 {
         let first = self
             .other_hits
@@ -172,7 +179,8 @@ impl InboxEntry {
 }
 
 impl State {
-    /// The session's cursor in a partition. A missing one is added at offset 0, as one that the node's fetcher feeds (not behind).
+    /// The session's cursor in a partition. A missing one is added at offset 0, as one that the
+    /// node's fetcher feeds (not behind).
     fn cursor_mut(&mut self, partition: PartitionId) -> &mut PartitionCursor {
         let index = self
             .cursors
@@ -192,7 +200,8 @@ impl State {
         &mut self.cursors[index]
     }
 
-    /// Discards all buffered entries, and marks their partitions as behind. The session will read their messages from the log.
+    /// Discards all buffered entries, and marks their partitions as behind. The session will read
+    /// their messages from the log.
     fn discard_entries(&mut self) {
         for entry in std::mem::take(&mut self.entries) {
             let cursor = self.cursor_mut(entry.chunk.partition);
@@ -205,7 +214,8 @@ impl State {
         self.bytes = 0;
     }
 
-    /// Records that the session consumes messages again, and wakes the shared subscriptions that wait for it, if it has capacity.
+    /// Records that the session consumes messages again, and wakes the shared subscriptions that
+    /// wait for it, if it has capacity.
     fn resume(&mut self) {
         self.is_stalled = false;
         if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
@@ -225,9 +235,12 @@ impl State {
 }
 
 impl Inbox {
-    /// Queues a session's part of a chunk of fetched records, and wakes the session. It does nothing if the session is behind and reads that partition from the log by itself, or is already past the chunk.
+    /// Queues a session's part of a chunk of fetched records, and wakes the session. It does
+    /// nothing if the session is behind and reads that partition from the log by itself, or is
+    /// already past the chunk.
     ///
-    /// A full or stalled inbox discards all its entries, and the session reads them from the log instead.
+    /// A full or stalled inbox discards all its entries, and the session reads them from the log
+    /// instead.
     pub(crate) fn push(&self, mut entry: InboxEntry, is_memory_low: bool) {
         let mut state = self.0.lock();
         let cursor = *state.cursor_mut(entry.chunk.partition);
@@ -264,7 +277,9 @@ impl Inbox {
         }
     }
 
-    /// Whether the inbox has capacity for more messages of shared subscriptions. If not, `capacity_freed` is notified once it has. A stalled inbox, whose client takes no messages, has none.
+    /// Whether the inbox has capacity for more messages of shared subscriptions. If not,
+    /// `capacity_freed` is notified once it has. A stalled inbox, whose client takes no messages,
+    /// has none.
     pub(crate) fn has_lease_capacity(&self, capacity_freed: &Arc<Notify>) -> bool {
         let mut state = self.0.lock();
         let has_capacity = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
@@ -287,7 +302,8 @@ impl Inbox {
         self.0.lock().is_stalled
     }
 
-    /// Returns whether anything waits in the inbox. If not, the next push wakes the task that last called [`Inbox::poll_eviction`].
+    /// Returns whether anything waits in the inbox. If not, the next push wakes the task that last
+    /// called [`Inbox::poll_eviction`].
     pub(crate) fn has_pending_or_park(&self) -> bool {
         let mut state = self.0.lock();
         let is_empty =
@@ -301,7 +317,8 @@ impl Inbox {
         !is_empty
     }
 
-    /// Takes the next entry, and moves the cursor past it. Returns `None` also while a truncation waits for [`Inbox::take_truncations`].
+    /// Takes the next entry, and moves the cursor past it. Returns `None` also while a truncation
+    /// waits for [`Inbox::take_truncations`].
     pub(crate) fn take(&self) -> Option<InboxEntry> {
         let mut state = self.0.lock();
         state.resume();
@@ -321,9 +338,11 @@ impl Inbox {
         Some(leased)
     }
 
-    /// Frees the buffered messages of a client that has stopped taking any. The inbox buffers no new ones until it resumes. Leased messages of shared subscriptions return to their queues.
+    /// Frees the buffered messages of a client that has stopped taking any. The inbox buffers no
+    /// new ones until it resumes. Leased messages of shared subscriptions return to their queues.
     ///
-    /// `unsent` is the partition and the offset at which the session has stopped in the records that it was delivering. It will read the log from there.
+    /// `unsent` is the partition and the offset at which the session has stopped in the records
+    /// that it was delivering. It will read the log from there.
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
         state.discard_entries();
@@ -339,7 +358,8 @@ impl Inbox {
         }
     }
 
-    /// Sets the session's cursor in a partition to `next_offset`, from where it reads the log by itself.
+    /// Sets the session's cursor in a partition to `next_offset`, from where it reads the log by
+    /// itself.
     pub(crate) fn set_behind_cursor(&self, partition: PartitionId, next_offset: i64) {
         *self.0.lock().cursor_mut(partition) = PartitionCursor {
             partition,
@@ -348,7 +368,8 @@ impl Inbox {
         };
     }
 
-    /// Sets the session's cursor in a partition to `next_offset`, from where the node's fetcher fills the inbox.
+    /// Sets the session's cursor in a partition to `next_offset`, from where the node's fetcher
+    /// fills the inbox.
     pub(crate) fn set_live_cursor(&self, partition: PartitionId, next_offset: i64) {
         *self.0.lock().cursor_mut(partition) = PartitionCursor {
             partition,
@@ -369,9 +390,12 @@ impl Inbox {
         std::mem::take(&mut self.0.lock().truncations)
     }
 
-    /// Moves the session's cursor back to `end`, the offset at which the partition's log was truncated. Returns whether the cursor was beyond `end`.
+    /// Moves the session's cursor back to `end`, the offset at which the partition's log was
+    /// truncated. Returns whether the cursor was beyond `end`.
     ///
-    /// `unsent` is set if the session was in the middle of delivering records of this partition, and has dropped the rest. It is the offset of the first dropped one, and replaces the cursor.
+    /// `unsent` is set if the session was in the middle of delivering records of this partition,
+    /// and has dropped the rest. It is the offset of the first dropped one, and replaces the
+    /// cursor.
     pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
         let mut state = self.0.lock();
         // The buffered records may be among those that the log has lost.
@@ -407,7 +431,8 @@ impl Inbox {
             .retain(|cursor| cursor.partition != partition);
     }
 
-    /// Picks a partition in which the session lags behind the node's fetcher and that `may_read` accepts, and returns it with its next offset. A rising `rotation` picks them round-robin.
+    /// Picks a partition in which the session lags behind the node's fetcher and that `may_read`
+    /// accepts, and returns it with its next offset. A rising `rotation` picks them round-robin.
     pub(crate) fn next_lagging_partition(
         &self,
         rotation: usize,
@@ -422,12 +447,14 @@ impl Inbox {
         behind.nth(rotation % behind.clone().count().max(1))
     }
 
-    /// Turns `offsets` into the first offset of each partition that the session has not consumed. On entry, it has the positions of the node's fetchers.
+    /// Turns `offsets` into the first offset of each partition that the session has not consumed.
+    /// On entry, it has the positions of the node's fetchers.
     pub(crate) fn apply_cursors(&self, offsets: &mut BTreeMap<PartitionId, i64>) {
         let state = self.0.lock();
         for cursor in &state.cursors {
             match offsets.get_mut(&cursor.partition) {
-                // A session that is not behind has had all its messages up to the fetcher's position.
+                // A session that is not behind has had all its messages up to the fetcher's
+                // position.
                 Some(position) if !cursor.is_behind => {
                     *position = cursor.next_offset.max(*position);
                 }
@@ -446,7 +473,8 @@ impl Inbox {
         }
     }
 
-    /// Returns why the connection has to end, if it has to. It also registers the waker that new messages use.
+    /// Returns why the connection has to end, if it has to. It also registers the waker that new
+    /// messages use.
     pub(crate) fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         let mut state = self.0.lock();
         if state

@@ -1,4 +1,5 @@
-//! Sessions and shared subscriptions in the views of `insight`. A node reports those of the shards that it leads.
+//! Sessions and shared subscriptions in the views of `insight`. A node reports those of the shards
+//! that it leads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ use broker::topology::SHARED_EXCHANGE;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
-/// The most sessions of one shard, and the most shared subscriptions, that are reported for one message.
+/// The most sessions of one shard, and the most shared subscriptions, that are reported for one
+/// message.
 const STATUSES_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
 const NEAR_MISSES_MAX: usize = 5;
@@ -41,7 +43,8 @@ const CONCURRENT_COUNTS: usize = 8;
 pub(crate) struct SessionInspector(pub Arc<ShardClient>);
 
 impl Inspect for SessionInspector {
-    /// Reports the backlogs of the sessions and shared subscriptions in the shards that this node leads. It first waits briefly for the shards to scan up to the end offsets.
+    /// Reports the backlogs of the sessions and shared subscriptions in the shards that this node
+    /// leads. It first waits briefly for the shards to scan up to the end offsets.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -106,8 +109,9 @@ impl Inspect for SessionInspector {
         })
     }
 
-    /// The state of one message for each session and shared subscription whose shard this node leads. For a message without an offset, it
-    /// also lists the sessions whose filters nearly match.
+    /// The state of one message for each session and shared subscription whose shard this node
+    /// leads. For a message without an offset, it also lists the sessions whose filters nearly
+    /// match.
     fn delivery_statuses<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -193,7 +197,8 @@ impl Inspect for SessionInspector {
         })
     }
 
-    /// Describes the undelivered messages of the session or shared subscription called `name`, for each partition.
+    /// Describes the undelivered messages of the session or shared subscription called `name`, for
+    /// each partition.
     fn reader_progress<'a>(
         &'a self,
         _: &'a Inspector,
@@ -219,7 +224,8 @@ impl Inspect for SessionInspector {
         Box::pin(async { pending })
     }
 
-    /// Returns a predicate for the records that an MQTT session or shared subscription would receive. `None` for another protocol's consumer.
+    /// Returns a predicate for the records that an MQTT session or shared subscription would
+    /// receive. `None` for another protocol's consumer.
     fn record_filter<'a>(&self, pending: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         let kind = pending.reader.backlog.kind.strip_prefix("mqtt-")?;
         let mapping = mapping::find(self.0.node(), pending.partition).map(|mapped| mapped.mapping);
@@ -239,7 +245,8 @@ impl Inspect for SessionInspector {
         }))
     }
 
-    /// Explains whether the ACLs allow a query on an MQTT topic, without its `$delayed`, `$share` or `$queue` prefix. `None` for other resources.
+    /// Explains whether the ACLs allow a query on an MQTT topic, without its `$delayed`, `$share`
+    /// or `$queue` prefix. `None` for other resources.
     fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<PermissionDecision> {
         let mut name = query.resource().mqtt_filter()?;
         if query.action == Action::Write {
@@ -264,7 +271,8 @@ impl Inspect for SessionInspector {
         )
     }
 
-    /// Explains in which topics a message to an MQTT topic would be stored, without publishing it. `None` for other protocols.
+    /// Explains in which topics a message to an MQTT topic would be stored, without publishing it.
+    /// `None` for other protocols.
     fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         (query.protocol == "mqtt").then(|| {
             let name = query
@@ -315,7 +323,9 @@ impl Inspect for SessionInspector {
 }
 
 impl SessionInspector {
-    /// Describes where the undelivered messages of the shared subscription `name` are, for the backlog views. It has one queue in each partition that its filter can match. `generation` identifies those queues.
+    /// Describes where the undelivered messages of the shared subscription `name` are, for the
+    /// backlog views. It has one queue in each partition that its filter can match. `generation`
+    /// identifies those queues.
     fn pending_for_share(&self, name: &str, generation: &Generation) -> Vec<ReaderProgress> {
         let matching_partitions = mapping::mapped_partitions(self.0.node(), |prefix| {
             names::overlaps_prefix(filter_of(name), prefix)
@@ -330,7 +340,8 @@ impl SessionInspector {
     }
 }
 
-/// Fills in the backlog of a shared subscription: its waiting and in-flight messages, and the oldest timestamp. It counts by reading the log, until `deadline` at the latest.
+/// Fills in the backlog of a shared subscription: its waiting and in-flight messages, and the
+/// oldest timestamp. It counts by reading the log, until `deadline` at the latest.
 async fn count_share_backlog(
     inspector: &Inspector,
     pending: ReaderProgress,
@@ -350,7 +361,8 @@ async fn count_share_backlog(
     reader
 }
 
-/// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
+/// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and
+/// its filters.
 fn pending_for_session(image: &Image, view: SessionView<'_>) -> Vec<ReaderProgress> {
     let pending = |reader: ReaderBacklog| {
         let (partition, _) = *reader.first_unsettled_offsets.first()?;
@@ -429,7 +441,8 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
         } = readers
             .entry(partition)
             .or_insert_with(|| session_reader(view, &topic.name));
-        // A second subscription in the partition may match the same messages, so the sum is only an estimate.
+        // A second subscription in the partition may match the same messages, so the sum is only an
+        // estimate.
         backlog.estimated |=
             waiting.is_some_and(|waiting| waiting.is_estimate || backlog.waiting > Some(0));
         match waiting {
@@ -450,7 +463,9 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
     readers.into_values()
 }
 
-/// Explains to an operator whether a session has received the message with the MQTT topic `name`. `None` if no unshared subscription matches it. A location without an offset stands for a message that is not published yet.
+/// Explains to an operator whether a session has received the message with the MQTT topic `name`.
+/// `None` if no unshared subscription matches it. A location without an offset stands for a message
+/// that is not published yet.
 fn delivery_status(
     view: SessionView<'_>,
     name: &str,
@@ -502,7 +517,8 @@ fn delivery_status(
     })
 }
 
-/// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but one nearly does.
+/// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but
+/// one nearly does.
 fn near_miss(
     view: SessionView<'_>,
     name: &str,

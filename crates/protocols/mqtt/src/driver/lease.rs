@@ -33,9 +33,11 @@ pub(crate) struct LeaseKey {
 pub(crate) struct Credit {
     pub window: usize,
     pub leased_count: AtomicUsize,
-    /// Notified when a member has capacity again. All members of the shared subscription on this node have the same one.
+    /// Notified when a member has capacity again. All members of the shared subscription on this
+    /// node have the same one.
     pub freed: Arc<Notify>,
-    /// Set when a member has joined, or takes messages again. All members of the shared subscription on this node share the flag.
+    /// Set when a member has joined, or takes messages again. All members of the shared
+    /// subscription on this node share the flag.
     has_returning_member: Arc<AtomicBool>,
     /// After this deadline, the member counts as idle unless it has credit.
     idle_deadline: Mutex<Deadline>,
@@ -78,7 +80,8 @@ impl Credit {
         !self.idle_deadline.lock().has_passed()
     }
 
-    /// Records that the member has received or settled a message, which postpones `idle_deadline`. Returns the previous deadline.
+    /// Records that the member has received or settled a message, which postpones `idle_deadline`.
+    /// Returns the previous deadline.
     fn record_activity(&self) -> Deadline {
         std::mem::replace(
             &mut self.idle_deadline.lock(),
@@ -119,7 +122,8 @@ impl OpenLeases {
         std::mem::take(&mut self.state.lock().dispositions)
     }
 
-    /// Takes the pending dispositions for the queue's leader, and adds a renewal of each open lease.
+    /// Takes the pending dispositions for the queue's leader, and adds a renewal of each open
+    /// lease.
     pub(crate) fn take_dispositions_and_renew(&self) -> Vec<(i64, i64, Disposition)> {
         let mut state = self.state.lock();
         let mut dispositions = std::mem::take(&mut state.dispositions);
@@ -147,7 +151,8 @@ impl Drop for Lease {
         self.leases.close(self.key, self.disposition);
         let was_idle = self.credit.record_activity().has_passed();
         if was_idle {
-            // The flag makes all nodes offer the messages again that they have suspended while this member was idle.
+            // The flag makes all nodes offer the messages again that they have suspended while this
+            // member was idle.
             self.credit
                 .has_returning_member
                 .store(true, Ordering::Release);

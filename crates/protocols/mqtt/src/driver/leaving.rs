@@ -4,7 +4,8 @@ use gateway::{Eviction, Gateway};
 
 use super::fanout::Fanout;
 
-/// Ends the connections of this node in good order: their sessions are stored, and their wills sent.
+/// Ends the connections of this node in good order: their sessions are stored, and their wills
+/// sent.
 pub(crate) async fn disconnect_all_gracefully(gateway: &Gateway) {
     let shards = &gateway.extension::<Fanout>().shard_client;
     shards.evict_all(Eviction::Stopping).await;

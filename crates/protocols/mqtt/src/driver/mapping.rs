@@ -1,4 +1,5 @@
-//! The partitions that the topic mappings (`Rule`) cover, and whether stored offsets in them are still valid.
+//! The partitions that the topic mappings (`Rule`) cover, and whether stored offsets in them are
+//! still valid.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ pub(crate) struct MappedPartition {
     pub mapping: MqttMappingRule,
 }
 
-/// The partitions of the topics that store MQTT messages, sorted. A mapping assigns a prefix of MQTT topics to such a topic, and `accepts_prefix` selects the mappings.
+/// The partitions of the topics that store MQTT messages, sorted. A mapping assigns a prefix of
+/// MQTT topics to such a topic, and `accepts_prefix` selects the mappings.
 pub(crate) fn mapped_partitions(
     node: &Node,
     accepts_prefix: impl Fn(&str) -> bool,
@@ -44,7 +46,8 @@ pub(crate) fn mapped_partitions(
     partitions
 }
 
-/// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
+/// The epoch for offsets that an earlier release has stored without one, if the log may have lost
+/// its end since.
 pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
     Some(
         id.in_image(&node.image())?
@@ -54,7 +57,8 @@ pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
     )
 }
 
-/// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
+/// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped
+/// or given another prefix.
 pub(crate) fn report_dropped(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
         let reason = drop_reason(node, id);
@@ -77,7 +81,8 @@ pub(crate) fn report_dropped(node: &Node, id: PartitionId, messages: u64) {
     }
 }
 
-/// The reason to report for dropped messages of a partition: its topic is deleted, or else its mapping has changed.
+/// The reason to report for dropped messages of a partition: its topic is deleted, or else its
+/// mapping has changed.
 pub(crate) fn drop_reason(node: &Node, id: PartitionId) -> Dropped {
     id.in_image(&node.image())
         .map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)

@@ -1,6 +1,8 @@
-//! Rejects a retained message that its shard has no space for, before the publish is stored or acknowledged.
+//! Rejects a retained message that its shard has no space for, before the publish is stored or
+//! acknowledged.
 //!
-//! A shard with plenty of space grants the requesting node an allowance, so that few publishes need a reservation.
+//! A shard with plenty of space grants the requesting node an allowance, so that few publishes need
+//! a reservation.
 
 use std::time::Duration;
 
@@ -11,7 +13,8 @@ use super::client::ShardClient;
 use crate::machine::{ALLOWANCE_MS, Reply, Request};
 
 impl ShardClient {
-    /// Deducts `bytes` for a retained message from the allowance that its shard has granted this node. Returns false if that does not cover it.
+    /// Deducts `bytes` for a retained message from the allowance that its shard has granted this
+    /// node. Returns false if that does not cover it.
     pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
         let Ok(shard) = self.shard_of(mqtt_topic) else {
             return false;
@@ -26,9 +29,11 @@ impl ShardClient {
         }
     }
 
-    /// Asks the shard of `mqtt_topic` to reserve `bytes` for a retained message. Returns false if the shard is full.
+    /// Asks the shard of `mqtt_topic` to reserve `bytes` for a retained message. Returns false if
+    /// the shard is full.
     ///
-    /// The reply also grants an allowance: bytes that this node may retain for a short time without asking again.
+    /// The reply also grants an allowance: bytes that this node may retain for a short time without
+    /// asking again.
     pub(crate) async fn reserve_retained_space(
         &self,
         mqtt_topic: &str,

@@ -16,7 +16,8 @@ impl link::Request for ShardRequest {
     const NAME: &'static str = "mqtt.shard";
     type Response = Result<Reply>;
 
-    /// A late claim or deletion would end the session that the client has begun at another node. Other changes name their holder.
+    /// A late claim or deletion would end the session that the client has begun at another node.
+    /// Other changes name their holder.
     fn effect(&self) -> Effect {
         let ShardRequest(_, request) = self;
         match request.without_epochs() {
@@ -60,7 +61,8 @@ pub(crate) struct Settle {
 
 link::request!(Settle, "mqtt.settle", Conditional, Data => Result<Response>);
 
-/// Asks for which MQTT topics a node has members of a shared subscription that are ready to receive.
+/// Asks for which MQTT topics a node has members of a shared subscription that are ready to
+/// receive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadinessRequest {
     pub generation: u64,
@@ -70,7 +72,8 @@ pub(crate) struct ReadinessRequest {
 
 link::request!(ReadinessRequest, "mqtt.readiness", Read, Data => Result<Reply>);
 
-/// Tells a node that the shared subscription with this generation has a new member, or one that takes messages again.
+/// Tells a node that the shared subscription with this generation has a new member, or one that
+/// takes messages again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberReturned(pub u64);
 

@@ -1,6 +1,7 @@
 //! Passes the records of one mapped partition to the shards that this node leads.
 //!
-//! It reads from the offset of the slowest shard. Only new subscriptions wait for it, so it pauses to read in larger batches.
+//! It reads from the offset of the slowest shard. Only new subscriptions wait for it, so it pauses
+//! to read in larger batches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ const LINGER: Duration = Duration::from_millis(50);
 /// A read with fewer bytes has probably reached the end of the log.
 const FULL_READ_BYTES: usize = 16 << 10;
 const FETCH_WAIT: Duration = Duration::from_secs(5);
-/// A new shard begins this far in the past, because the mapped topic may be that much older than the shard's first leader.
+/// A new shard begins this far in the past, because the mapped topic may be that much older than
+/// the shard's first leader.
 const FIRST_LOOK_BACK_MS: i64 = 300_000;
 
 /// What the shards need next from the scan. An earlier variant is more urgent.
@@ -38,7 +40,9 @@ enum ScanAction {
     Nothing,
 }
 
-/// Reads a partition, and passes its records to the session shards that this node leads, which store retained messages and index the matches of filters. Ends when no MQTT topic prefix is mapped to the partition any more.
+/// Reads a partition, and passes its records to the session shards that this node leads, which
+/// store retained messages and index the matches of filters. Ends when no MQTT topic prefix is
+/// mapped to the partition any more.
 pub(crate) async fn run(shard_client: Arc<ShardClient>, partition: PartitionId) {
     let mut scan_requests = shard_client.scan_requested.subscribe();
     while let Some(mapped) = mapping::find(shard_client.node(), partition) {
@@ -56,7 +60,9 @@ pub(crate) async fn run(shard_client: Arc<ShardClient>, partition: PartitionId) 
     }
 }
 
-/// Decides what to do next to feed a partition's records to this node's session shards. Each shard needs a check for a log truncation, a start offset, or a read. The most urgent need wins, and among reads the lowest offset.
+/// Decides what to do next to feed a partition's records to this node's session shards. Each shard
+/// needs a check for a log truncation, a start offset, or a read. The most urgent need wins, and
+/// among reads the lowest offset.
 ///
 /// It also moves each shard to the latest leader epoch in which its offsets are still valid.
 fn next_action(
@@ -92,7 +98,8 @@ fn next_action(
     need
 }
 
-/// Serves the most urgent [`ScanAction`]: rewinds shards, gives them a start offset, or reads records for them. Returns how long to pause.
+/// Serves the most urgent [`ScanAction`]: rewinds shards, gives them a start offset, or reads
+/// records for them. Returns how long to pause.
 async fn scan_once(
     shard_client: &ShardClient,
     mapped: &MappedPartition,
@@ -130,7 +137,8 @@ async fn scan_once(
                 ScanStart::Start => 0,
             };
             shard_client.local_shards.update_all(|shard, _, changes| {
-                // A shard that needs all records must not get a start that was found by time, nor the reverse. A later step serves it.
+                // A shard that needs all records must not get a start that was found by time, nor
+                // the reverse. A later step serves it.
                 let is_same_kind = (shard.scan_start(&mapped.mapping.topic) == ScanStart::Start)
                     == (scan_start == ScanStart::Start);
                 if is_same_kind && shard.next_scan_offset(id).is_none() {
@@ -173,7 +181,8 @@ async fn scan_once(
     })
 }
 
-/// Passes the records that were read from offset `from` to all shards of this node, and reports what is dropped or not retained.
+/// Passes the records that were read from offset `from` to all shards of this node, and reports
+/// what is dropped or not retained.
 fn apply_to_shards(
     shard_client: &ShardClient,
     mapped: &MappedPartition,
@@ -237,7 +246,8 @@ fn apply_to_shards(
     }
 }
 
-/// Converts a stored record for the session shards: its offset and its MQTT topic. A record with the retain flag also gets its message, and the index of the shard that retains it.
+/// Converts a stored record for the session shards: its offset and its MQTT topic. A record with
+/// the retain flag also gets its message, and the index of the shard that retains it.
 fn scanned_record<'a>(
     shard_client: &ShardClient,
     MappedPartition { id, mapping }: &'a MappedPartition,
@@ -253,7 +263,8 @@ fn scanned_record<'a>(
         .flatten();
     let retained = shard.map(|shard| {
         let message = record::message_of(&name, &record, &stored.record);
-        // The MQTT topic may be mapped to another Kafka topic by now. Timestamp 0 keeps this old record from replacing a retained message from there.
+        // The MQTT topic may be mapped to another Kafka topic by now. Timestamp 0 keeps this old
+        // record from replacing a retained message from there.
         let is_current_mapping =
             shard_client.node().config().mqtt.rule_for(&name).topic == mapping.topic;
         let timestamp = if is_current_mapping { timestamp } else { 0 };

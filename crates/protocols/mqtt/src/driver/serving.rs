@@ -76,7 +76,9 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>
 }
 
 impl ShardClient {
-    /// Whether a session shard has offsets in a partition whose log may have been truncated. That is so if the partition has a newer leader epoch, and the shard's epoch is not known to be still valid. The shard is then about to move those offsets back.
+    /// Whether a session shard has offsets in a partition whose log may have been truncated. That
+    /// is so if the partition has a newer leader epoch, and the shard's epoch is not known to be
+    /// still valid. The shard is then about to move those offsets back.
     fn is_rewinding(&self, shard_index: i32) -> bool {
         let image = self.node().image();
         let mut is_rewinding = false;
@@ -90,13 +92,15 @@ impl ShardClient {
         is_rewinding
     }
 
-    /// Handles a request to a shard that this node leads. Fails as unavailable while the shard is not ready, so that the caller retries.
+    /// Handles a request to a shard that this node leads. Fails as unavailable while the shard is
+    /// not ready, so that the caller retries.
     async fn handle_shard_request(
         self: Arc<Self>,
         ShardRequest(shard_index, request): ShardRequest,
     ) -> Result<Reply> {
         if let Request::Claim(_, claim) = request.without_epochs() {
-            // Refuse the claim of a node that is not alive, because the shard would take the session away again at once.
+            // Refuse the claim of a node that is not alive, because the shard would take the
+            // session away again at once.
             let image = self.node().image();
             let node = image.broker(NodeId(claim.holder.node));
             let is_alive =
@@ -104,7 +108,8 @@ impl ShardClient {
             Kind::Unavailable.ensure(is_alive, "the cluster has not admitted the client's node")?;
         }
 
-        // The replies to these requests depend on log offsets, which are wrong until the shard has handled a truncation.
+        // The replies to these requests depend on log offsets, which are wrong until the shard has
+        // handled a truncation.
         let needs_offsets = matches!(
             request.without_epochs(),
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
@@ -117,7 +122,8 @@ impl ShardClient {
 
         match reply {
             Reply::Later => {
-                // Wake the scan of the partitions, because a new shard is not ready before that has run.
+                // Wake the scan of the partitions, because a new shard is not ready before that has
+                // run.
                 self.scan_requested.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
@@ -125,7 +131,8 @@ impl ShardClient {
         }
     }
 
-    /// Retries a request for retained messages until the shard has read each partition up to the offset in the request's `barrier`. Until then, the shard replies `Behind`.
+    /// Retries a request for retained messages until the shard has read each partition up to the
+    /// offset in the request's `barrier`. Until then, the shard replies `Behind`.
     async fn call_after_barrier(&self, shard_index: i32, mut request: Request) -> Reply {
         let started_at = self.router.now();
         let mut scan_advanced = self.scan_advanced.subscribe();
@@ -135,7 +142,8 @@ impl ShardClient {
                 reply => return reply,
             }
             timeout(METADATA_PROPAGATION_TIME / 10, scan_advanced.changed()).await;
-            // Stop waiting for partitions that are still not mapped to MQTT topics on this node. The shard will never read them.
+            // Stop waiting for partitions that are still not mapped to MQTT topics on this node.
+            // The shard will never read them.
             if let Request::Retained { barrier, .. } = &mut request
                 && self.router.now() > started_at + METADATA_PROPAGATION_TIME
             {
@@ -144,7 +152,8 @@ impl ShardClient {
         }
     }
 
-    /// Leases up to `count` matching records from the queue of a shared subscription. It waits up to `SHARED_WAIT` for the first.
+    /// Leases up to `count` matching records from the queue of a shared subscription. It waits up
+    /// to `SHARED_WAIT` for the first.
     async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
         let LeaseShared {
             queue:
@@ -197,7 +206,8 @@ impl ShardClient {
         }
     }
 
-    /// Applies the dispositions of leases to the queue of a shared subscription, and returns the first error.
+    /// Applies the dispositions of leases to the queue of a shared subscription, and returns the
+    /// first error.
     async fn settle_all(self: Arc<Self>, request: Settle) -> Result<Response> {
         let Settle {
             queue:

@@ -1,5 +1,5 @@
-//! Drives the session shards that this node leads: passes them the time, the loss of nodes and the records of the
-//! mapped partitions, and runs their jobs. It sleeps on a node that leads none.
+//! Drives the session shards that this node leads: passes them the time, the loss of nodes and the
+//! records of the mapped partitions, and runs their jobs. It sleeps on a node that leads none.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::limits::{CONCURRENT_JOBS_MAX, MAINTENANCE_PERIOD};
 use crate::machine::{Request, SessionTask, Work};
 use crate::metrics::Dropped;
 
-/// Drives the session shards that this node leads, until the broker stops. It runs their periodic maintenance, and concurrently their jobs: work outside the shard, such as publishing a will.
+/// Drives the session shards that this node leads, until the broker stops. It runs their periodic
+/// maintenance, and concurrently their jobs: work outside the shard, such as publishing a will.
 pub(crate) async fn run(shard_client: Arc<ShardClient>) {
     let sessions = &shard_client.local_shards;
     let maintaining = async {
@@ -48,14 +49,15 @@ pub(crate) async fn run(shard_client: Arc<ShardClient>) {
     }
 }
 
-/// Periodically starts a scan for each mapped partition, and passes the mappings, the time and the lost nodes to the shards. Returns
-/// when the node leads no shard.
+/// Periodically starts a scan for each mapped partition, and passes the mappings, the time and the
+/// lost nodes to the shards. Returns when the node leads no shard.
 async fn maintain_shards(shard_client: &Arc<ShardClient>) {
     let mut scans = JoinSet::supervised(&shard_client.node().env.supervisor);
     let mut running_scans = HashMap::<_, AbortHandle>::new();
     let mut scan_requests = shard_client.scan_requested.subscribe();
     while shard_client.local_shards.leads_any() {
-        // Read the mappings before their partitions, so that a mapping that arrives in between is still new in the next iteration.
+        // Read the mappings before their partitions, so that a mapping that arrives in between is
+        // still new in the next iteration.
         let config = shard_client.node().config();
         let prefixes = config
             .mqtt
@@ -113,7 +115,9 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
     }
 }
 
-/// Runs work that a session shard has requested, such as publishing a will, once the record that caused it is committed. It retries after transient errors, and then reports the outcome to the shard.
+/// Runs work that a session shard has requested, such as publishing a will, once the record that
+/// caused it is committed. It retries after transient errors, and then reports the outcome to the
+/// shard.
 async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
     let sessions = &shard_client.local_shards;
     let has_failed = loop {
@@ -157,7 +161,8 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
     }
 }
 
-/// Makes one attempt at a shard's job: appends a session's QoS 2 batch, publishes a will, or cleans up after a shared subscription.
+/// Makes one attempt at a shard's job: appends a session's QoS 2 batch, publishes a will, or cleans
+/// up after a shared subscription.
 async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
     match job.work() {
         Work::SessionTask(_, SessionTask::Append(packed)) => {

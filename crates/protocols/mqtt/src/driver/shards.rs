@@ -1,7 +1,7 @@
 //! Runs a [`SessionShard`] over each partition of `__mqtt_state` that this node leads.
 //!
-//! The shards need records of other nodes, and their work appends to other nodes. So the session driver calls them: it passes
-//! on the time and the records, and takes their jobs.
+//! The shards need records of other nodes, and their work appends to other nodes. So the session
+//! driver calls them: it passes on the time and the records, and takes their jobs.
 
 use broker::coordinator::NodeAccounts;
 use std::sync::Arc;
@@ -119,12 +119,14 @@ impl LocalShards {
         self.jobs.lock().await.recv().await.map(|due| Job { due })
     }
 
-    /// Waits until the shard's record that caused `job` (work such as publishing a will) is committed. Returns false if this node has lost the shard's leadership meanwhile.
+    /// Waits until the shard's record that caused `job` (work such as publishing a will) is
+    /// committed. Returns false if this node has lost the shard's leadership meanwhile.
     pub async fn wait_until_committed(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else {
             return false;
         };
-        // Keep waiting after a failure. The record stays in the log while too few replicas have it, and may still be committed.
+        // Keep waiting after a failure. The record stays in the log while too few replicas have it,
+        // and may still be committed.
         while wait_for_acks(shard.partition(), job.due.after_offset, job.due.epoch)
             .await
             .is_err()
@@ -144,7 +146,8 @@ impl LocalShards {
         self.shard_of(job).is_some()
     }
 
-    /// Like [`LocalShards::leads_shard_of`], and waits for any metadata that a new coordinator has announced.
+    /// Like [`LocalShards::leads_shard_of`], and waits for any metadata that a new coordinator has
+    /// announced.
     pub async fn confirm_leadership(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else {
             return false;
@@ -168,7 +171,8 @@ impl LocalShards {
             .filter(|shard| shard.epoch() == job.due.epoch)
     }
 
-    /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard could not be changed now.
+    /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard
+    /// could not be changed now.
     fn update_shard(
         &self,
         shard: &Arc<Shard<SessionShard>>,
@@ -176,7 +180,8 @@ impl LocalShards {
         change: impl FnOnce(&mut SessionShard, ShardContext, &mut Changes),
     ) -> bool {
         let mut has_changed = false;
-        // Change nothing if the append would be rejected. The state in memory would be ahead of the log, and the whole shard would have to be replayed.
+        // Change nothing if the append would be rejected. The state in memory would be ahead of the
+        // log, and the whole shard would have to be replayed.
         if !shard.partition().is_under_min_isr() && !self.node.is_cut_off_from_quorum() {
             self.coordinator.update_machine(shard, |machine, _, now| {
                 let shard_index = shard.partition().id().index;
@@ -225,7 +230,8 @@ fn to_step(
     }
 }
 
-/// The shard has no transactions and no parked requests, and [`LocalShards::update_all`] passes on the time.
+/// The shard has no transactions and no parked requests, and [`LocalShards::update_all`] passes on
+/// the time.
 impl Machine for SessionShard {
     const TOPIC: &'static str = SESSIONS_TOPIC;
     const COPIES_RECORDS: bool = true;
@@ -234,7 +240,8 @@ impl Machine for SessionShard {
     type Reply = Reply;
     type Task = Work;
 
-    /// Reports the offset ranges that MQTT still needs in each requested partition, so that retention keeps them.
+    /// Reports the offset ranges that MQTT still needs in each requested partition, so that
+    /// retention keeps them.
     fn report_claims(&self, report: &mut ClaimsReport) {
         for (topic, partition) in report.requested_mqtt_partitions() {
             self.retention_claims(
@@ -272,7 +279,8 @@ impl Machine for SessionShard {
         SessionShard::set_clock_uncertainty(self, ms);
     }
 
-    /// Handles one request. Its reply waits for the commit of the shard's records, unless it only reads retained messages.
+    /// Handles one request. Its reply waits for the commit of the shard's records, unless it only
+    /// reads retained messages.
     fn handle_request(
         &mut self,
         _: Duration,
@@ -280,9 +288,11 @@ impl Machine for SessionShard {
         token: RequestToken,
         (request, limits): Self::Request,
     ) -> Step<Self> {
-        // A read of retained messages need not wait for the commit, because they are copies of records that are committed in other partitions.
+        // A read of retained messages need not wait for the commit, because they are copies of
+        // records that are committed in other partitions.
         //
-        // The exception is an empty filter, which `Request::wait_for_scan` sends. Retention deletes the original records after that reply, so the copies must be committed.
+        // The exception is an empty filter, which `Request::wait_for_scan` sends. Retention deletes
+        // the original records after that reply, so the copies must be committed.
         let must_await_commit =
             !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();

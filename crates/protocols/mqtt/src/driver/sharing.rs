@@ -1,6 +1,8 @@
-//! Shared subscriptions: leases messages from their queues, and distributes them round-robin to this node's members.
+//! Shared subscriptions: leases messages from their queues, and distributes them round-robin to
+//! this node's members.
 //!
-//! A node leases only as many as its members have credit for. So the nodes compete, and a slow member gets less.
+//! A node leases only as many as its members have credit for. So the nodes compete, and a slow
+//! member gets less.
 
 use super::rpc::{LeaseShared, MemberReturned, Settle, SharedQueue};
 use std::collections::HashMap;
@@ -30,9 +32,11 @@ use crate::record;
 
 /// The most messages in one lease.
 const LEASED_MAX: usize = 1_024;
-/// The largest lease while no member can receive the leased messages. Leases then grow up to this size, however little credit the members have.
+/// The largest lease while no member can receive the leased messages. Leases then grow up to this
+/// size, however little credit the members have.
 const UNDELIVERED_LEASE_MAX: usize = 256;
-/// How long messages wait for a member that has lost its permission, so that an operator can replace an ACL.
+/// How long messages wait for a member that has lost its permission, so that an operator can
+/// replace an ACL.
 const ACL_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
 
 /// The shared subscriptions that have members on this node, by their generation.
@@ -50,7 +54,8 @@ struct SharedSubscription {
     freed: Arc<Notify>,
     /// A member has joined or takes messages again, and the nodes do not know that yet.
     has_returning_member: Arc<AtomicBool>,
-    /// Counts the changes after which a suspended message may have a reader: new or returning members, and new ACLs.
+    /// Counts the changes after which a suspended message may have a reader: new or returning
+    /// members, and new ACLs.
     change_count: AtomicU64,
 }
 
@@ -65,7 +70,8 @@ struct Members {
 struct Member {
     subscriber: Subscriber,
     credit: Arc<Credit>,
-    /// The topics in which no ACL allows the member's subscription, each with the end of its grace period.
+    /// The topics in which no ACL allows the member's subscription, each with the end of its grace
+    /// period.
     grace_periods: Mutex<HashMap<Box<str>, Deadline>>,
 }
 
@@ -86,7 +92,8 @@ struct LeaseTask {
     start: i64,
     /// The leader epoch of `start`. `None` until the shard has confirmed it.
     epoch: Option<i32>,
-    /// The last confirmed epoch. The task delivers nothing while the log may have been truncated since that epoch.
+    /// The last confirmed epoch. The task delivers nothing while the log may have been truncated
+    /// since that epoch.
     confirmed_epoch: Arc<AtomicI32>,
     task: Option<AbortHandle>,
 }
@@ -99,9 +106,11 @@ impl SharedSubscriptions {
         }
     }
 
-    /// Adds a member to the shared subscription `name`. The first member on this node starts the task that leases messages from the subscription's queues.
+    /// Adds a member to the shared subscription `name`. The first member on this node starts the
+    /// task that leases messages from the subscription's queues.
     ///
-    /// `generation` identifies the present incarnation of the subscription, which lasts from its first member to its last.
+    /// `generation` identifies the present incarnation of the subscription, which lasts from its
+    /// first member to its last.
     pub(crate) fn join(
         &self,
         name: &Arc<str>,
@@ -145,7 +154,8 @@ impl SharedSubscriptions {
         }
     }
 
-    /// Removes the member with this subscription key, and forgets the shared subscription if it has no member left on this node.
+    /// Removes the member with this subscription key, and forgets the shared subscription if it has
+    /// no member left on this node.
     pub(crate) fn leave(&self, name: &str, subscription_key: u64) {
         self.by_generation.lock().retain(|_, share| {
             if *share.name == *name {
@@ -162,7 +172,9 @@ impl SharedSubscriptions {
 }
 
 impl SharedSubscriptions {
-    /// Lists a shared subscription's members on this node, and says for each MQTT topic whether a member that may read it is ready to receive. The entry is `None` if no member may read the topic.
+    /// Lists a shared subscription's members on this node, and says for each MQTT topic whether a
+    /// member that may read it is ready to receive. The entry is `None` if no member may read the
+    /// topic.
     pub(crate) fn member_readiness(
         &self,
         generation: u64,
@@ -174,7 +186,8 @@ impl SharedSubscriptions {
         };
 
         let Members { list: members, .. } = &*share.members.lock();
-        // Leave out a member that has just lost its permission. The caller then treats it as offline and keeps its messages, because an operator may only be replacing an ACL.
+        // Leave out a member that has just lost its permission. The caller then treats it as
+        // offline and keeps its messages, because an operator may only be replacing an ACL.
         let has_stable_permission = |member: &&Member| {
             member.check_permission(&self.shard_client, &share.filter, topic)
                 || member
@@ -205,7 +218,8 @@ impl SharedSubscriptions {
         )
     }
 
-    /// Records that another node has a member that may want the messages that this node has suspended.
+    /// Records that another node has a member that may want the messages that this node has
+    /// suspended.
     pub(crate) fn record_member_return(&self, generation: u64) {
         if let Some(share) = self.by_generation.lock().get(&generation) {
             share.change_count.fetch_add(1, Ordering::AcqRel);
@@ -216,7 +230,8 @@ impl SharedSubscriptions {
 impl Member {
     /// Whether an ACL allows the member's subscription in the Kafka topic `topic`.
     ///
-    /// Losing the permission starts a grace period, during which messages are kept for the member so that an operator can replace the ACL. Regaining it ends that period.
+    /// Losing the permission starts a grace period, during which messages are kept for the member
+    /// so that an operator can replace the ACL. Regaining it ends that period.
     fn check_permission(&self, shard_client: &ShardClient, filter: &str, topic: &str) -> bool {
         let is_authorized = self.may_read(shard_client, filter, topic);
         let mut graces = self.grace_periods.lock();
@@ -241,12 +256,15 @@ impl Member {
 }
 
 impl SharedSubscription {
-    /// Whether any member is on this node. After the last has left, a new member gets a new `SharedSubscription`.
+    /// Whether any member is on this node. After the last has left, a new member gets a new
+    /// `SharedSubscription`.
     fn has_members(&self) -> bool {
         !self.members.lock().list.is_empty()
     }
 
-    /// Runs a lease task for each partition that the shared subscription's filter can match, while it has members on this node. It replaces a task whose start offset a log truncation has moved.
+    /// Runs a lease task for each partition that the shared subscription's filter can match, while
+    /// it has members on this node. It replaces a task whose start offset a log truncation has
+    /// moved.
     async fn run(
         self: Arc<SharedSubscription>,
         shard_client: Arc<ShardClient>,
@@ -266,8 +284,8 @@ impl SharedSubscription {
                     .and_then(|epoch| shard_client.latest_valid_epoch(*id, epoch));
             }
 
-            // Find the partitions whose start may be truncated. The shard answers only after it has rewound them, so its reply confirms their
-            // epochs.
+            // Find the partitions whose start may be truncated. The shard answers only after it has
+            // rewound them, so its reply confirms their epochs.
             let image = shard_client.node().image();
             let leader_epochs = partitions.iter().filter_map(|mapped| {
                 let partition = mapped.id.in_image(&image)?;
@@ -339,11 +357,14 @@ impl SharedSubscription {
         }
     }
 
-    /// Signals that suspended messages, which no member could receive, may have a consumer now. Raising `change_count` makes this node offer them again.
+    /// Signals that suspended messages, which no member could receive, may have a consumer now.
+    /// Raising `change_count` makes this node offer them again.
     ///
-    /// A member that has joined or resumed is announced to all nodes. New ACLs are not, because each node notices them itself.
+    /// A member that has joined or resumed is announced to all nodes. New ACLs are not, because
+    /// each node notices them itself.
     fn announce_changes(&self, shard_client: &Arc<ShardClient>, has_new_acls: bool) {
-        // Without authentication, no ACL hides a message from a member, so there is nothing to announce.
+        // Without authentication, no ACL hides a message from a member, so there is nothing to
+        // announce.
         let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
             && !shard_client.guard.is_auth_disabled();
         let has_changed = has_returning_member || has_new_acls;
@@ -356,7 +377,8 @@ impl SharedSubscription {
         }
     }
 
-    /// Leases the messages of one queue for the members. Concurrently, it settles and renews the leases at the queue's leader.
+    /// Leases the messages of one queue for the members. Concurrently, it settles and renews the
+    /// leases at the queue's leader.
     async fn serve_queue(
         self: Arc<SharedSubscription>,
         shard_client: Arc<ShardClient>,
@@ -372,7 +394,8 @@ impl SharedSubscription {
             while let Some(credit) = self.wait_for_credit(&shard_client, queue.partition).await {
                 suspended.release_if_changed(self.change_count.load(Ordering::Acquire));
                 suspended.release_if_member_left(&shard_client).await;
-                // While leased messages are undeliverable, double the lease size to get past them quickly.
+                // While leased messages are undeliverable, double the lease size to get past them
+                // quickly.
                 let count = credit.max(UNDELIVERED_LEASE_MAX.min(2 * undelivered_count));
                 match self
                     .lease_and_dispatch(
@@ -425,7 +448,9 @@ impl SharedSubscription {
         tokio::join!(leasing, settling);
     }
 
-    /// Waits until a member of the shared subscription may read `partition` and has credit, which is capacity for more unacknowledged messages. Returns the total credit of all such members, or `None` once there is no member.
+    /// Waits until a member of the shared subscription may read `partition` and has credit, which
+    /// is capacity for more unacknowledged messages. Returns the total credit of all such members,
+    /// or `None` once there is no member.
     async fn wait_for_credit(
         &self,
         shard_client: &ShardClient,
@@ -465,7 +490,8 @@ impl SharedSubscription {
         member.credit.remaining() > 0 && member.subscriber.inbox.has_lease_capacity(&self.freed)
     }
 
-    /// Whether a member has credit, or has received or settled a message lately. One that stays connected and settles nothing must not stop the others.
+    /// Whether a member has credit, or has received or settled a message lately. One that stays
+    /// connected and settles nothing must not stop the others.
     fn is_active(&self, member: &Member) -> bool {
         self.has_credit(member) || member.credit.was_recently_active()
     }
@@ -483,8 +509,8 @@ impl SharedSubscription {
         suspended: &mut SuspendedMessages,
     ) -> Option<usize> {
         let mapped = mapping::find(shard_client.node(), queue.partition)?;
-        // The memory counts for the first member's user. Clients choose the names of shared subscriptions, so a name cannot tell users
-        // apart.
+        // The memory counts for the first member's user. Clients choose the names of shared
+        // subscriptions, so a name cannot tell users apart.
         let mut memory_reservation = (self.members.lock().list.first()).map(|member| {
             shard_client
                 .delivery_budget()
@@ -551,9 +577,11 @@ impl SharedSubscription {
         )
     }
 
-    /// Gives a leased message to the next member, round-robin, that has credit and may read it. If such members are only busy, the message returns to the queue.
+    /// Gives a leased message to the next member, round-robin, that has credit and may read it. If
+    /// such members are only busy, the message returns to the queue.
     ///
-    /// Returns the message's MQTT topic if no active member on this node may read it. The caller settles it then.
+    /// Returns the message's MQTT topic if no active member on this node may read it. The caller
+    /// settles it then.
     fn dispatch(
         &self,
         shard_client: &ShardClient,
@@ -576,7 +604,8 @@ impl SharedSubscription {
         } = &mut *self.members.lock();
         let round_robin = || (0..members.len()).map(|step| (*next_member + step) % members.len());
 
-        // The lease tasks of several partitions count on the same credit, so a member may get more than its window.
+        // The lease tasks of several partitions count on the same credit, so a member may get more
+        // than its window.
         let chosen = (round_robin().find(|candidate| {
             self.has_credit(&members[*candidate]) && may_read(&members[*candidate])
         }))

@@ -19,7 +19,8 @@ use crate::machine::{Message, PackedBatch, Peer, Reply, Request, Will};
 use crate::metrics::Dropped;
 use crate::record;
 
-/// After so many conflicts with other clients, the MQTT topic is not one device's status, so the will stops yielding to them.
+/// After so many conflicts with other clients, the MQTT topic is not one device's status, so the
+/// will stops yielding to them.
 const CONFLICTS_MAX: usize = 3;
 
 /// A will that is due.
@@ -32,7 +33,8 @@ pub(super) struct DueWill<'a> {
 }
 
 impl ShardClient {
-    /// Publishes a will, if its user may still write the will's MQTT topic. `job` is the session shard's request for this, which identifies the shard's leader epoch.
+    /// Publishes a will, if its user may still write the will's MQTT topic. `job` is the session
+    /// shard's request for this, which identifies the shard's leader epoch.
     pub(super) async fn publish_will(&self, job: &Job, due_will: DueWill<'_>) -> Result<()> {
         let DueWill {
             client_id,
@@ -61,7 +63,8 @@ impl ShardClient {
             .build_batches(&message, client_id, (&peer.principal, peer.address))
             .await?;
 
-        // The first batch is for MQTT's topic, and the others have copies for AMQP's queues. Copies and delayed wills are appended unconditionally.
+        // The first batch is for MQTT's topic, and the others have copies for AMQP's queues. Copies
+        // and delayed wills are appended unconditionally.
         for (index, packed) in record_batches.iter().enumerate() {
             if index > 0 || record::has_first_header(&packed.batch, DELIVER_AT) {
                 self.ignore_if_queue_deleted(packed, self.append_built_batch(packed).await)?;
@@ -77,9 +80,11 @@ impl ShardClient {
         Ok(())
     }
 
-    /// Appends a will on the condition that no conflicting record with its key has been appended meanwhile.
+    /// Appends a will on the condition that no conflicting record with its key has been appended
+    /// meanwhile.
     ///
-    /// Returns false if the will is superseded: it is retained, its node was lost, and a later connection with a will on the same MQTT topic has published there.
+    /// Returns false if the will is superseded: it is retained, its node was lost, and a later
+    /// connection with a will on the same MQTT topic has published there.
     async fn append_will(
         &self,
         job: &Job,
@@ -115,7 +120,8 @@ impl ShardClient {
                 Dropped::Superseded.count();
                 return Ok(false);
             }
-            // Checked after `start_offset` is known, so that the will of any later coordinator is at or after it.
+            // Checked after `start_offset` is known, so that the will of any later coordinator is
+            // at or after it.
             let is_coordinator = self.local_shards.confirm_leadership(job).await;
             Kind::Unavailable.ensure(is_coordinator, "the session has another coordinator")?;
 

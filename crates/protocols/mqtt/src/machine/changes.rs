@@ -38,10 +38,12 @@ pub struct Changes {
 pub enum Work {
     /// The first task of this client's session.
     SessionTask(Arc<str>, SessionTask),
-    /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
+    /// Delete the queues of a shared subscription that has ended, given its generation and their
+    /// starts.
     DeleteShareQueues(u64, PartitionOffsets),
-    /// Count the messages that waited for a shared subscription in a partition whose mapping was removed or changed. It has the
-    /// generation, the partition, and the offsets from the subscription's start to the end of the scan.
+    /// Count the messages that waited for a shared subscription in a partition whose mapping was
+    /// removed or changed. It has the generation, the partition, and the offsets from the
+    /// subscription's start to the end of the scan.
     CountUnmapped(u64, gateway::PartitionId, std::ops::Range<i64>),
 }
 
@@ -72,7 +74,8 @@ pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Decodes a stored value `T`, and the trailer `U` that follows it. The trailer holds the fields that later releases have added, and is the default if it is missing.
+/// Decodes a stored value `T`, and the trailer `U` that follows it. The trailer holds the fields
+/// that later releases have added, and is the default if it is missing.
 pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
     value: &[u8],
 ) -> Option<(T, U)> {

@@ -1,4 +1,5 @@
-//! The latest deletions of retained messages. The scan of another partition may show an older message of the same name later.
+//! The latest deletions of retained messages. The scan of another partition may show an older
+//! message of the same name later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::changes::{Changes, DELETED, decode};
 use super::kept::RetainedMessage;
 
-/// The most deletions that are remembered. The scans of two partitions are seldom further apart than so many.
+/// The most deletions that are remembered. The scans of two partitions are seldom further apart
+/// than so many.
 const DELETIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -37,7 +39,8 @@ fn digest(name: &str) -> u64 {
 }
 
 impl RetainedDeletions {
-    /// Applies a record of the state log, whose key `name` is the digest of an MQTT topic. A tombstone forgets that deletion.
+    /// Applies a record of the state log, whose key `name` is the digest of an MQTT topic. A
+    /// tombstone forgets that deletion.
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         let Ok(digest) = name.parse() else { return };
         match value.and_then(decode) {
@@ -57,9 +60,12 @@ impl RetainedDeletions {
         }
     }
 
-    /// Returns true if `incoming` is outdated, because the retained message of its MQTT topic was deleted later through another partition. Partitions are read independently, so an older message can arrive after that deletion.
+    /// Returns true if `incoming` is outdated, because the retained message of its MQTT topic was
+    /// deleted later through another partition. Partitions are read independently, so an older
+    /// message can arrive after that deletion.
     ///
-    /// Otherwise, if `incoming` is a deletion (an empty payload), this remembers and stores it. Only the latest `DELETIONS_MAX` are kept.
+    /// Otherwise, if `incoming` is a deletion (an empty payload), this remembers and stores it.
+    /// Only the latest `DELETIONS_MAX` are kept.
     pub(super) fn supersedes_or_record(
         &mut self,
         incoming: &RetainedMessage,

@@ -1,7 +1,9 @@
-//! Indexes where the topic filters of persistent sessions have matched, so that a client that was offline for a day reads little.
+//! Indexes where the topic filters of persistent sessions have matched, so that a client that was
+//! offline for a day reads little.
 //!
-//! Invariant: a filter's spans may cover too much, but they leave out no match from `from` to the end of the scan. A checkpoint stores
-//! all changed filters before the scanned offsets, and a new leader scans again from those.
+//! Invariant: a filter's spans may cover too much, but they leave out no match from `from` to the
+//! end of the scan. A checkpoint stores all changed filters before the scanned offsets, and a new
+//! leader scans again from those.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +53,8 @@ pub struct Backlog {
     pub partition: PartitionId,
     /// No cursor is below it.
     pub first: i64,
-    /// Below `indexed_end`, only these offsets can have a message with QoS 1 or 2. They are sorted by their start.
+    /// Below `indexed_end`, only these offsets can have a message with QoS 1 or 2. They are sorted
+    /// by their start.
     pub spans: Vec<Range<i64>>,
     /// Nothing is known from here on.
     pub indexed_end: i64,
@@ -87,12 +90,13 @@ struct ScanState {
     checked_ms: Option<i64>,
     /// The prefix of each mapped topic at `checked_ms`.
     rules: Prefixes,
-    /// For each partition, the offsets that were scanned under its present prefix. The scan goes on at the range's end.
+    /// For each partition, the offsets that were scanned under its present prefix. The scan goes on
+    /// at the range's end.
     offsets: BTreeMap<PartitionId, Range<i64>>,
     /// The present prefix of each partition.
     prefixes: BTreeMap<PartitionId, Arc<str>>,
-    /// For each partition, the first leader epoch that the shard has recorded, and the epoch of its offsets. They are stored in the
-    /// trailer.
+    /// For each partition, the first leader epoch that the shard has recorded, and the epoch of its
+    /// offsets. They are stored in the trailer.
     #[serde(skip)]
     epochs: BTreeMap<PartitionId, (i32, i32)>,
 }
@@ -146,7 +150,8 @@ impl IndexedFilter {
 }
 
 impl Matches {
-    /// Records that a filter has matched at `offset`, by extending the last offset range (span) or starting a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
+    /// Records that a filter has matched at `offset`, by extending the last offset range (span) or
+    /// starting a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
     fn add(&mut self, offset: i64) {
         // A record that is scanned again must not be counted twice.
         let is_new = self.spans.last().is_none_or(|span| offset >= span.end);
@@ -175,9 +180,11 @@ impl FilterIndex {
         self.record_checkpointed_ends();
     }
 
-    /// Applies a record of the state log to the index of the offset ranges (spans) in which each topic filter has matched. It replaces the filter's entry, or removes it for a tombstone.
+    /// Applies a record of the state log to the index of the offset ranges (spans) in which each
+    /// topic filter has matched. It replaces the filter's entry, or removes it for a tombstone.
     ///
-    /// The number of matches in each span is stored after the spans. Older records lack it, and count one match per span.
+    /// The number of matches in each span is stored after the spans. Older records lack it, and
+    /// count one match per span.
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
         type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
         let tracked = value
@@ -196,7 +203,8 @@ impl FilterIndex {
                 })
             });
 
-        // List the filter in `changed`, so that `finish_replay` checks whether a session still uses it.
+        // List the filter in `changed`, so that `finish_replay` checks whether a session still uses
+        // it.
         match &tracked {
             Some(indexed) => self.changed.insert(indexed.borrow().filter.clone()),
             None => self.changed.remove(filter),
@@ -204,9 +212,11 @@ impl FilterIndex {
         self.filters.update(filter, |value| *value = tracked);
     }
 
-    /// Ends the replay of the state log, once the subscriptions of all sessions are counted. It removes the filters that no session uses.
+    /// Ends the replay of the state log, once the subscriptions of all sessions are counted. It
+    /// removes the filters that no session uses.
     ///
-    /// `changed` keeps the filters that the next checkpoint has to write: the removed ones, and those that differ from their stored record.
+    /// `changed` keeps the filters that the next checkpoint has to write: the removed ones, and
+    /// those that differ from their stored record.
     pub(super) fn finish_replay(&mut self) {
         self.changed.retain(|filter| {
             self.filters.update(filter, |value| {
@@ -218,7 +228,9 @@ impl FilterIndex {
         });
     }
 
-    /// Counts one more subscription with this topic filter. The index records the offsets at which each filter matches. For a new filter, it does so from the offset up to which each partition has been read.
+    /// Counts one more subscription with this topic filter. The index records the offsets at which
+    /// each filter matches. For a new filter, it does so from the offset up to which each partition
+    /// has been read.
     pub(super) fn track(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
             let tracked = value.get_or_insert_with(|| {
@@ -259,7 +271,8 @@ impl FilterIndex {
         });
     }
 
-    /// Forgets the offset ranges (spans) in which a topic filter has matched before a session's `cursors`. It does nothing if the filter has other subscriptions, which may still need them.
+    /// Forgets the offset ranges (spans) in which a topic filter has matched before a session's
+    /// `cursors`. It does nothing if the filter has other subscriptions, which may still need them.
     pub(super) fn prune(&mut self, filter: &str, cursors: &PartitionOffsets) {
         self.filters.update(filter, |value| {
             let Some(indexed) = value
@@ -287,7 +300,9 @@ impl FilterIndex {
         });
     }
 
-    /// For each partition that the shard has read, the offset ranges (spans) after a session's `cursors` in which these subscriptions can have messages. A returning client reads only those.
+    /// For each partition that the shard has read, the offset ranges (spans) after a session's
+    /// `cursors` in which these subscriptions can have messages. A returning client reads only
+    /// those.
     pub(super) fn backlog<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription>,
@@ -310,7 +325,9 @@ impl FilterIndex {
         self.scan_state.offsets.iter().map(of_partition).collect()
     }
 
-    /// The offset ranges of a partition in which a subscription can have undelivered messages. They begin no earlier than the session's cursor, the subscription's start (`since`), and the first offset that the shard has read.
+    /// The offset ranges of a partition in which a subscription can have undelivered messages. They
+    /// begin no earlier than the session's cursor, the subscription's start (`since`), and the
+    /// first offset that the shard has read.
     pub(super) fn spans(
         &self,
         subscription: &Subscription,
@@ -343,9 +360,11 @@ impl FilterIndex {
             .collect()
     }
 
-    /// Counts the undelivered messages of a subscription, for each partition that has some. It uses the offset ranges (spans) in which the filter has matched, each with its number of matches.
+    /// Counts the undelivered messages of a subscription, for each partition that has some. It uses
+    /// the offset ranges (spans) in which the filter has matched, each with its number of matches.
     ///
-    /// The count is an estimate if the session's cursor is inside a span that also has other records.
+    /// The count is an estimate if the session's cursor is inside a span that also has other
+    /// records.
     pub(super) fn pending_messages(
         &self,
         subscription: &Subscription,
@@ -398,7 +417,8 @@ impl FilterIndex {
             .map(|prefix| &**prefix)
     }
 
-    /// Whether the MQTT topic prefix that is mapped to a partition has changed since the shard read it. `prefix` is the present one, or `None` if the partition is no longer mapped.
+    /// Whether the MQTT topic prefix that is mapped to a partition has changed since the shard read
+    /// it. `prefix` is the present one, or `None` if the partition is no longer mapped.
     pub(super) fn has_prefix_changed(
         &self,
         partition: PartitionId,
@@ -425,8 +445,9 @@ impl FilterIndex {
             .map(|(_, newest)| *newest)
     }
 
-    /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has recorded.
-    /// A partition without a cursor gets the shard's present epoch.
+    /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the
+    /// first one that the shard has recorded. A partition without a cursor gets the shard's present
+    /// epoch.
     pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
         let default_epoch = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
             (
@@ -470,7 +491,9 @@ impl FilterIndex {
         }
     }
 
-    /// Sets the MQTT topic prefix that is mapped to a partition. A record's MQTT topic is that prefix and its key, so a new prefix renames all earlier records. They are then no longer delivered: the indexed range restarts at its end.
+    /// Sets the MQTT topic prefix that is mapped to a partition. A record's MQTT topic is that
+    /// prefix and its key, so a new prefix renames all earlier records. They are then no longer
+    /// delivered: the indexed range restarts at its end.
     pub(super) fn set_prefix(&mut self, partition: PartitionId, prefix: &Arc<str>) {
         let ScanState {
             offsets, prefixes, ..
@@ -485,9 +508,11 @@ impl FilterIndex {
         }
     }
 
-    /// Updates the index to the present topic mappings. `mapped` has the MQTT topic prefix of each mapped partition, and `prefixes` that of each Kafka topic. Other partitions are forgotten.
+    /// Updates the index to the present topic mappings. `mapped` has the MQTT topic prefix of each
+    /// mapped partition, and `prefixes` that of each Kafka topic. Other partitions are forgotten.
     ///
-    /// Once every mapped partition has a scan position, this records the mappings and the time. They decide where the scan of a later partition begins.
+    /// Once every mapped partition has a scan position, this records the mappings and the time.
+    /// They decide where the scan of a later partition begins.
     pub(super) fn update_mappings(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
@@ -531,7 +556,8 @@ impl FilterIndex {
         self.is_scan_dirty = true;
     }
 
-    /// Records in the index at which offsets each topic filter matches `records`. Then it moves the partition's scan position to the offset `end`.
+    /// Records in the index at which offsets each topic filter matches `records`. Then it moves the
+    /// partition's scan position to the offset `end`.
     pub(super) fn index_records(
         &mut self,
         partition: PartitionId,
@@ -555,7 +581,9 @@ impl FilterIndex {
         self.is_scan_dirty = true;
     }
 
-    /// Writes the index to the state log: first the match ranges of each topic filter that has changed, then the offsets up to which the partitions were read. In that order, a new leader that resumes from those offsets misses no match.
+    /// Writes the index to the state log: first the match ranges of each topic filter that has
+    /// changed, then the offsets up to which the partitions were read. In that order, a new leader
+    /// that resumes from those offsets misses no match.
     pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
         for filter in std::mem::take(&mut self.changed) {
             self.filters.update(&filter, |value| {

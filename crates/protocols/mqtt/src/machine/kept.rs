@@ -18,7 +18,9 @@ pub struct RetainedMessage {
     pub timestamp: i64,
     /// The message. An empty payload deletes.
     pub message: Message,
-    /// The name of the record's topic, whose ACLs apply also after the topic is deleted. It is stored in the trailer, and travels in [`Reply::WithSourceTopics`](super::Reply::WithSourceTopics).
+    /// The name of the record's topic, whose ACLs apply also after the topic is deleted. It is
+    /// stored in the trailer, and travels in
+    /// [`Reply::WithSourceTopics`](super::Reply::WithSourceTopics).
     #[serde(skip)]
     pub topic: Option<Arc<str>>,
 }

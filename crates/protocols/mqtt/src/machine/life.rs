@@ -1,6 +1,7 @@
 //! The lifecycle of sessions: claimed, saved, released or lost, and ended.
 //!
-//! A change takes a session out of the tables and puts it back, so that timers and counts follow it in one place.
+//! A change takes a session out of the tables and puts it back, so that timers and counts follow it
+//! in one place.
 
 use deadlines::Deadlines;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,9 +42,11 @@ pub(super) struct SessionTable {
     subscription_bytes: UsageByOwner,
     /// Connections whose sessions have ended with their user, until the next tick.
     connections_to_evict: Vec<SessionHolder>,
-    /// How far the clock may be behind the true time. It extends the expiry of sessions that disconnect meanwhile.
+    /// How far the clock may be behind the true time. It extends the expiry of sessions that
+    /// disconnect meanwhile.
     pub clock_uncertainty_seconds: u32,
-    /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
+    /// After a restore from a backup, replayed sessions expire as if their clients had disconnected
+    /// at this time.
     pub restored_ms: Option<i64>,
     /// The sessions whose `since_ms` the restore has moved, and which are not stored again yet.
     restored_unsaved: BTreeSet<Arc<str>>,
@@ -64,14 +67,16 @@ impl SessionTable {
         !self.with_running_task.is_empty()
     }
 
-    /// Applies a record of the state log: replaces the session of `client_id`, or removes it for a tombstone. The leader epochs of its offsets are stored after the session, in a trailer.
+    /// Applies a record of the state log: replaces the session of `client_id`, or removes it for a
+    /// tombstone. The leader epochs of its offsets are stored after the session, in a trailer.
     pub(super) fn replay(&mut self, client_id: &str, value: Option<&[u8]>) {
         self.take(client_id);
         if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
         {
             session.progress.epochs = epochs;
             let client_id = Arc::<str>::from(client_id);
-            // After a restore from a backup, the session's expiry counts from the restore, because its client could not reconnect before.
+            // After a restore from a backup, the session's expiry counts from the restore, because
+            // its client could not reconnect before.
             if let Some(now_ms) = self.restored_ms
                 && session.expires_at_ms().is_some()
             {
@@ -82,7 +87,8 @@ impl SessionTable {
         }
     }
 
-    /// Applies a record of the state log that has only a session's delivery progress, with the number of its save and the leader epochs of its offsets.
+    /// Applies a record of the state log that has only a session's delivery progress, with the
+    /// number of its save and the leader epochs of its offsets.
     pub(super) fn replay_progress(&mut self, client_id: &str, value: Option<&[u8]>) {
         if let Some(session) = self.sessions.get_mut(client_id) {
             session.has_progress_record = value.is_some();
@@ -90,13 +96,15 @@ impl SessionTable {
                 let progress = Progress { epochs, ..progress };
                 session.last_save_number = save_number;
                 session.progress = progress;
-                // A session is stale if its connection vanished without saving. This record is a newer save.
+                // A session is stale if its connection vanished without saving. This record is a
+                // newer save.
                 session.is_stale = false;
             }
         }
     }
 
-    /// Ends the replay of the state log: adds the sessions' filters to the index. Returns the tasks that an earlier leader has left unfinished.
+    /// Ends the replay of the state log: adds the sessions' filters to the index. Returns the tasks
+    /// that an earlier leader has left unfinished.
     pub(super) fn finish_replay(&mut self) -> Vec<Work> {
         self.sessions
             .values()
@@ -116,9 +124,11 @@ impl SessionTable {
             .collect()
     }
 
-    /// Gives the session of a client id to the claiming connection. It resumes the existing session, or creates one.
+    /// Gives the session of a client id to the claiming connection. It resumes the existing
+    /// session, or creates one.
     ///
-    /// It refuses if another connection or user has the session, if its tasks are not finished, or if the shard is full.
+    /// It refuses if another connection or user has the session, if its tasks are not finished, or
+    /// if the shard is full.
     pub(super) fn claim(
         &mut self,
         client_id: &Arc<str>,
@@ -238,7 +248,9 @@ impl SessionTable {
         self.claim_reply(client_id)
     }
 
-    /// The reply to a connection that has acquired the session of `client_id`. For a resumed session, it has the stored state, and the offset ranges in which messages wait. For a session that this connection has created, it is empty.
+    /// The reply to a connection that has acquired the session of `client_id`. For a resumed
+    /// session, it has the stored state, and the offset ranges in which messages wait. For a
+    /// session that this connection has created, it is empty.
     fn claim_reply(&mut self, client_id: &str) -> Reply {
         let resumed = self.sessions.get(client_id).filter(|session| {
             session
@@ -261,9 +273,11 @@ impl SessionTable {
         }))
     }
 
-    /// Stores the subscriptions and the progress that a session's connection reports. With `release`, it also detaches the connection.
+    /// Stores the subscriptions and the progress that a session's connection reports. With
+    /// `release`, it also detaches the connection.
     ///
-    /// Replies `Gone` if the connection no longer holds the session. A save that is late or repeated changes nothing.
+    /// Replies `Gone` if the connection no longer holds the session. A save that is late or
+    /// repeated changes nothing.
     pub(super) fn save(
         &mut self,
         client_id: &str,
@@ -284,7 +298,8 @@ impl SessionTable {
             Some(_) => save.subscriptions = None,
         }
 
-        // Most saves change only the progress, and must not write the will and all subscriptions again.
+        // Most saves change only the progress, and must not write the will and all subscriptions
+        // again.
         if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
             && let Some(session) = self.sessions.get_mut(client_id)
         {
@@ -330,7 +345,9 @@ impl SessionTable {
         Reply::Done
     }
 
-    /// Whether the user's memory limit allows a session to replace its subscriptions by `new_subscriptions`. `None` leaves them unchanged. Only the bytes beyond each session's free amount count.
+    /// Whether the user's memory limit allows a session to replace its subscriptions by
+    /// `new_subscriptions`. `None` leaves them unchanged. Only the bytes beyond each session's free
+    /// amount count.
     fn fits_memory_limit(
         &self,
         session: &Session,
@@ -347,7 +364,8 @@ impl SessionTable {
                 .has_capacity_for(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
     }
 
-    /// Ends a session for an operator. A connected session stays, and the reply names its connection.
+    /// Ends a session for an operator. A connected session stays, and the reply names its
+    /// connection.
     pub(super) fn delete(&mut self, client_id: &str, changes: &mut Changes) -> Reply {
         match self
             .sessions
@@ -364,7 +382,8 @@ impl SessionTable {
         }
     }
 
-    /// Detaches the sessions whose connections were on lost nodes, and runs the expiry and will timers. Returns the connections that have lost their sessions.
+    /// Detaches the sessions whose connections were on lost nodes, and runs the expiry and will
+    /// timers. Returns the connections that have lost their sessions.
     pub(super) fn tick(
         &mut self,
         now_ms: i64,
@@ -372,7 +391,8 @@ impl SessionTable {
         changes: &mut Changes,
     ) -> Vec<SessionHolder> {
         self.end_sessions_of_deleted_users(now_ms, changes);
-        // A restore from a backup has postponed the expiry of these sessions. An empty update stores that.
+        // A restore from a backup has postponed the expiry of these sessions. An empty update
+        // stores that.
         let restored =
             std::iter::from_fn(|| self.restored_unsaved.pop_first()).take(CHANGES_PER_TICK_MAX);
         for client_id in Vec::from_iter(restored) {
@@ -411,7 +431,8 @@ impl SessionTable {
             .collect()
     }
 
-    /// Ends the sessions of deleted users, and queues their connections for eviction. It discards their wills, and the wills of users whose credentials were revoked.
+    /// Ends the sessions of deleted users, and queues their connections for eviction. It discards
+    /// their wills, and the wills of users whose credentials were revoked.
     fn end_sessions_of_deleted_users(&mut self, now_ms: i64, changes: &mut Changes) {
         self.owners.check_policy(changes);
         for principal in std::mem::take(&mut self.owners.logged_out) {
@@ -441,7 +462,8 @@ impl SessionTable {
             });
         }
 
-        // Below the limit of one tick, all their sessions have ended, so the users can be forgotten.
+        // Below the limit of one tick, all their sessions have ended, so the users can be
+        // forgotten.
         if clients.len() < CHANGES_PER_TICK_MAX {
             for principal in &deleted {
                 self.owners.forget(principal, changes);
@@ -449,9 +471,12 @@ impl SessionTable {
         }
     }
 
-    /// Removes a session's first task, if that is `task`, and starts the next one. A task is work that the cluster does for the session, such as publishing its will or appending its QoS 2 messages.
+    /// Removes a session's first task, if that is `task`, and starts the next one. A task is work
+    /// that the cluster does for the session, such as publishing its will or appending its QoS 2
+    /// messages.
     ///
-    /// `has_failed` says that the task has failed for good. For an append, this forgets the packet ids of its messages, so that the client's retransmissions are not taken for duplicates.
+    /// `has_failed` says that the task has failed for good. For an append, this forgets the packet
+    /// ids of its messages, so that the client's retransmissions are not taken for duplicates.
     pub(super) fn finish_task(
         &mut self,
         client_id: &str,
@@ -542,7 +567,9 @@ impl SessionTable {
             .collect()
     }
 
-    /// Detaches the session's connection, if it has one, and starts the session's expiry interval. QoS 2 batches that may not have reached their topics (the outbox) become tasks that append them again.
+    /// Detaches the session's connection, if it has one, and starts the session's expiry interval.
+    /// QoS 2 batches that may not have reached their topics (the outbox) become tasks that append
+    /// them again.
     ///
     /// Then it ends the session or publishes its will, if that is due.
     fn detach(&mut self, session: &mut Session, now_ms: i64, how: Detach) {
@@ -551,7 +578,8 @@ impl SessionTable {
             session.since_ms = now_ms;
             // A stale session may have sent more than its stored progress says.
             session.is_stale = session.is_stale || how == Detach::Abrupt;
-            // The clock may be behind the true time. Extend the expiry by that much, so that the session does not end early.
+            // The clock may be behind the true time. Extend the expiry by that much, so that the
+            // session does not end early.
             if session.expiry_seconds > 0 {
                 session.expiry_seconds = session
                     .expiry_seconds
@@ -571,7 +599,8 @@ impl SessionTable {
         }
     }
 
-    /// Ends a session: queues its will, and removes its subscriptions and progress. The entry stays until its tasks are done.
+    /// Ends a session: queues its will, and removes its subscriptions and progress. The entry stays
+    /// until its tasks are done.
     fn end_session(&mut self, session: &mut Session) {
         queue_will(session);
         self.replace_subscriptions(session, Vec::new());
@@ -579,14 +608,16 @@ impl SessionTable {
         session.is_over = true;
     }
 
-    /// Replaces a session's subscriptions. It updates the index, and queues a task to leave each shared subscription that is gone.
+    /// Replaces a session's subscriptions. It updates the index, and queues a task to leave each
+    /// shared subscription that is gone.
     fn replace_subscriptions(&mut self, session: &mut Session, new: Vec<Subscription>) {
         let old_filters: Vec<_> = session
             .indexed_subscriptions()
             .map(|subscription| subscription.filter.clone())
             .collect();
         let old = std::mem::replace(&mut session.subscriptions, new);
-        // The index records where each filter has matched, and drops that with the filter's last subscription. So add the new filters before removing the old ones.
+        // The index records where each filter has matched, and drops that with the filter's last
+        // subscription. So add the new filters before removing the old ones.
         let unchanged_count = old_filters
             .iter()
             .zip(session.indexed_subscriptions())
@@ -629,7 +660,9 @@ impl SessionTable {
         }
     }
 
-    /// Writes a session to the state log, and puts it back into the table. It starts the session's first task, such as publishing its will, unless that is running. A session that is over and has no task is deleted instead.
+    /// Writes a session to the state log, and puts it back into the table. It starts the session's
+    /// first task, such as publishing its will, unless that is running. A session that is over and
+    /// has no task is deleted instead.
     fn store(&mut self, client_id: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
         let is_gone = session.is_over && session.tasks.is_empty();
         if is_gone {
@@ -638,7 +671,8 @@ impl SessionTable {
             changes.put(SESSION, &client_id, &(&session, &session.progress.epochs));
         }
 
-        // The session's record includes its progress, so a separate progress record is outdated now.
+        // The session's record includes its progress, so a separate progress record is outdated
+        // now.
         if std::mem::take(&mut session.has_progress_record) {
             changes.delete(PROGRESS, &client_id);
         }
@@ -710,7 +744,9 @@ fn excess_subscription_bytes(subscriptions: &[Subscription]) -> usize {
 
 /// Queues a task that publishes the session's will, if it has one.
 ///
-/// A stale session has lost its connection without a last save, as when its node dies. Its will is orphaned: it carries the time of that connection, so that it can yield to what a later connection has published.
+/// A stale session has lost its connection without a last save, as when its node dies. Its will is
+/// orphaned: it carries the time of that connection, so that it can yield to what a later
+/// connection has published.
 fn queue_will(session: &mut Session) {
     let Some(will) = session.will.take() else {
         return;

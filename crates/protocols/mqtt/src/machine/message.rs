@@ -1,4 +1,5 @@
-//! An MQTT message, and offsets in the logs that hold such messages. The order of fields is part of the format.
+//! An MQTT message, and offsets in the logs that hold such messages. The order of fields is part of
+//! the format.
 
 use bytes::Bytes;
 use gateway::PartitionId;
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 /// An offset for each of some partitions, sorted by partition.
 pub type PartitionOffsets = Vec<(PartitionId, i64)>;
 
-/// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end of their epoch.
+/// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end
+/// of their epoch.
 pub type Epochs = Vec<(PartitionId, i32)>;
 
 /// Looks up the offset or the epoch of one partition in a list that is sorted by partition.
@@ -30,7 +32,8 @@ pub struct Message {
     pub qos: u8,
     /// Whether later subscribers get it too, until the next such message of its name.
     pub is_retained: bool,
-    /// The client id of its publisher. Empty before it is stored, and for records of other protocols.
+    /// The client id of its publisher. Empty before it is stored, and for records of other
+    /// protocols.
     pub publisher: Bytes,
     /// When nobody gets it any more.
     pub expires_ms: Option<i64>,

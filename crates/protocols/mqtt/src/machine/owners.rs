@@ -108,9 +108,12 @@ impl SessionOwners {
         }
     }
 
-    /// Stores the account (the user id and the password version) of a user that is about to get a session. Comparing it with the security policy later shows whether the user was deleted.
+    /// Stores the account (the user id and the password version) of a user that is about to get a
+    /// session. Comparing it with the security policy later shows whether the user was deleted.
     ///
-    /// Two cases need no record. One is the default account, which a missing record stands for. The other is a session that ends with its connection, if the user's name was never deleted before (the default id).
+    /// Two cases need no record. One is the default account, which a missing record stands for. The
+    /// other is a session that ends with its connection, if the user's name was never deleted
+    /// before (the default id).
     pub(super) fn register(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
         let Some(current) = self.current(principal) else {
             return;
@@ -123,7 +126,9 @@ impl SessionOwners {
         }
     }
 
-    /// Compares the users that have sessions with the security policy, if that has changed. It marks a user as deleted if its account has ended, and as logged out if its credentials were revoked.
+    /// Compares the users that have sessions with the security policy, if that has changed. It
+    /// marks a user as deleted if its account has ended, and as logged out if its credentials were
+    /// revoked.
     pub(super) fn check_policy(&mut self, changes: &mut Changes) {
         let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else {
             return;

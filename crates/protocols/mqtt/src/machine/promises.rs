@@ -1,4 +1,5 @@
-//! The space for retained messages that a shard has reserved, and that its scan has not filled yet. It is not stored.
+//! The space for retained messages that a shard has reserved, and that its scan has not filled yet.
+//! It is not stored.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +12,8 @@ const RESERVATION_MS: i64 = 60_000;
 pub(super) struct Reservations {
     /// The bytes for the next message of each MQTT topic, and when that reservation expires.
     by_name: BTreeMap<Box<str>, (usize, i64)>,
-    /// The bytes of each allowance, and when the scan has seen all that it was used for. The oldest comes first.
+    /// The bytes of each allowance, and when the scan has seen all that it was used for. The oldest
+    /// comes first.
     allowances: VecDeque<(usize, i64)>,
     bytes: usize,
 }
@@ -21,13 +23,15 @@ impl Reservations {
         self.bytes
     }
 
-    /// Reserves `bytes` for the next retained message of `mqtt_topic`, and `allowance` for any others.
+    /// Reserves `bytes` for the next retained message of `mqtt_topic`, and `allowance` for any
+    /// others.
     pub(super) fn add(&mut self, mqtt_topic: &str, bytes: usize, allowance: usize, now_ms: i64) {
         self.release(mqtt_topic);
         self.by_name
             .insert(mqtt_topic.into(), (bytes, now_ms + RESERVATION_MS));
         if allowance > 0 {
-            // A node may use the allowance for `ALLOWANCE_MS`. It stays reserved for twice as long, until the shard has read those messages.
+            // A node may use the allowance for `ALLOWANCE_MS`. It stays reserved for twice as long,
+            // until the shard has read those messages.
             self.allowances
                 .push_back((allowance, now_ms + 2 * ALLOWANCE_MS));
         }

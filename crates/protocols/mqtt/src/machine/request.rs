@@ -1,4 +1,5 @@
-//! The requests to a shard, and its replies. They travel between nodes by position, so new variants go to the end.
+//! The requests to a shard, and its replies. They travel between nodes by position, so new variants
+//! go to the end.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ pub struct Limits {
     pub sessions: usize,
     /// The most memory for retained messages.
     pub retained_bytes: usize,
-    /// Whether the broker authenticates clients. If so, no `Scopes` entry may take all the memory for retained messages.
+    /// Whether the broker authenticates clients. If so, no `Scopes` entry may take all the memory
+    /// for retained messages.
     pub has_authentication: bool,
 }
 
@@ -44,8 +46,9 @@ pub enum Request {
         /// The most sessions.
         count: usize,
     },
-    /// Adds a member to a shared subscription. If it is the first one, the subscription begins at these offsets.
-    /// It then counts against the limit of the principal, on a broker with authentication.
+    /// Adds a member to a shared subscription. If it is the first one, the subscription begins at
+    /// these offsets. It then counts against the limit of the principal, on a broker with
+    /// authentication.
     Join(Membership, Option<MemberLogin>, PartitionOffsets),
     /// Removes a member from a shared subscription.
     Leave(Membership),
@@ -80,7 +83,9 @@ pub enum Request {
 }
 
 impl Request {
-    /// Wraps a request that acquires, saves or releases a session in [`Request::WithEpochs`]. That carries the leader epochs of the session's offsets, which the serialized progress omits. Other requests stay as they are.
+    /// Wraps a request that acquires, saves or releases a session in [`Request::WithEpochs`]. That
+    /// carries the leader epochs of the session's offsets, which the serialized progress omits.
+    /// Other requests stay as they are.
     #[must_use]
     pub fn with_epochs(self) -> Request {
         let epochs = match &self {
@@ -106,8 +111,8 @@ impl Request {
         }
     }
 
-    /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
-    /// copies of their retained messages.
+    /// A request that selects nothing, and so only waits until the shard has scanned all records
+    /// below `barrier`, and has committed its copies of their retained messages.
     #[must_use]
     pub fn wait_for_scan(barrier: PartitionOffsets) -> Request {
         Request::Retained {
@@ -199,10 +204,12 @@ pub enum Reply {
     ClaimedWithEpochs(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
     Members(Vec<(u64, Option<MemberLogin>)>),
-    /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
-    /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
+    /// From a node instead of a shard: its members of a shared subscription, and an entry for each
+    /// MQTT topic that it was asked about. An entry is `None` if no member may read the topic.
+    /// Otherwise it says whether a member that may read it takes messages.
     MemberReadiness(Vec<u64>, Vec<Option<bool>>),
-    /// A reply with retained messages, and the [`RetainedMessage::topic`] of each, which the stored form leaves out.
+    /// A reply with retained messages, and the [`RetainedMessage::topic`] of each, which the stored
+    /// form leaves out.
     WithSourceTopics(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
@@ -220,7 +227,8 @@ impl Reply {
         }
     }
 
-    /// Wraps a reply with retained messages in [`Reply::WithSourceTopics`], which carries the source topics that serde skips.
+    /// Wraps a reply with retained messages in [`Reply::WithSourceTopics`], which carries the
+    /// source topics that serde skips.
     #[must_use]
     pub fn with_source_topics(mut self) -> Reply {
         let topics = Vec::from_iter(
@@ -235,7 +243,9 @@ impl Reply {
         }
     }
 
-    /// Restores the fields that serde skips, which travel in a wrapper around the reply: the leader epochs of a resumed session's offsets, or the Kafka topic of each retained message. Returns the reply without the wrapper.
+    /// Restores the fields that serde skips, which travel in a wrapper around the reply: the leader
+    /// epochs of a resumed session's offsets, or the Kafka topic of each retained message. Returns
+    /// the reply without the wrapper.
     #[must_use]
     pub fn unwrap_envelope(self) -> Reply {
         match self {

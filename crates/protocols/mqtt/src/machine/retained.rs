@@ -15,7 +15,8 @@ use super::kept::RetainedMessage;
 use super::message::Message;
 use super::scopes::Scopes;
 
-/// A page ends after so many messages, bytes, or names that were looked at. The shard is locked meanwhile.
+/// A page ends after so many messages, bytes, or names that were looked at. The shard is locked
+/// meanwhile.
 const PAGE_MESSAGES: usize = 256;
 const PAGE_BYTES: usize = 64 << 10;
 const PAGE_NAMES: usize = 8_192;
@@ -23,10 +24,12 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
-/// At most what an entry encodes besides the message: its position, its time and its Kafka topic's id.
+/// At most what an entry encodes besides the message: its position, its time and its Kafka topic's
+/// id.
 const POSITION_BYTES: usize = 64;
 
-/// The memory that `message` takes as the retained message of `mqtt_topic`, once the client `publisher` has stored it in `topic`.
+/// The memory that `message` takes as the retained message of `mqtt_topic`, once the client
+/// `publisher` has stored it in `topic`.
 #[must_use]
 pub fn retained_bytes(mqtt_topic: &str, message: &Message, publisher: &str, topic: &str) -> usize {
     let properties = message
@@ -53,7 +56,8 @@ pub struct Page {
 pub struct Branch {
     /// A whole name, or a prefix with its final slash.
     pub path: String,
-    /// The message of a whole name, with only the beginning of its payload, and the size of that payload.
+    /// The message of a whole name, with only the beginning of its payload, and the size of that
+    /// payload.
     pub kept: Option<(RetainedMessage, usize)>,
 }
 
@@ -101,7 +105,9 @@ impl RetainedStore {
         self.by_name.len()
     }
 
-    /// Replaces the encoded retained message of `mqtt_topic` in memory, or removes it for `None`. It updates the expiry timer, the total bytes, and the bytes of the message's quota scope (the ACL pattern that it counts for). It writes no record.
+    /// Replaces the encoded retained message of `mqtt_topic` in memory, or removes it for `None`.
+    /// It updates the expiry timer, the total bytes, and the bytes of the message's quota scope
+    /// (the ACL pattern that it counts for). It writes no record.
     pub(super) fn replay(&mut self, mqtt_topic: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(mqtt_topic) {
             self.bytes -= ENTRY_BYTES + mqtt_topic.len() + old.len();
@@ -131,9 +137,11 @@ impl RetainedStore {
         }
     }
 
-    /// Reserves space for a retained message of about `bytes` that replaces that of `mqtt_topic`. Returns `None` if it exceeds a limit.
+    /// Reserves space for a retained message of about `bytes` that replaces that of `mqtt_topic`.
+    /// Returns `None` if it exceeds a limit.
     ///
-    /// Otherwise it returns an allowance: further bytes that the requesting node may retain without a reservation.
+    /// Otherwise it returns an allowance: further bytes that the requesting node may retain without
+    /// a reservation.
     pub(super) fn reserve(
         &mut self,
         mqtt_topic: &str,
@@ -153,7 +161,8 @@ impl RetainedStore {
             return None;
         }
 
-        // The allowance is a fraction of the free space below half of the limit. So a store that is half full grants none, and each message needs a reservation.
+        // The allowance is a fraction of the free space below half of the limit. So a store that is
+        // half full grants none, and each message needs a reservation.
         let used = 2 * (self.bytes + added_bytes) + self.reservations.bytes();
         let allowance = bytes_max.saturating_sub(used) / 2 / ALLOWANCE_DIVISOR;
         self.reservations
@@ -161,9 +170,11 @@ impl RetainedStore {
         Some(allowance)
     }
 
-    /// Whether the retained message of `mqtt_topic` may grow by `added_bytes`, within `bytes_max` for all retained messages.
+    /// Whether the retained message of `mqtt_topic` may grow by `added_bytes`, within `bytes_max`
+    /// for all retained messages.
     ///
-    /// `accounts` is set if the broker authenticates clients. The messages under one write ACL pattern may then take only a part of the limit, so that one user cannot fill it.
+    /// `accounts` is set if the broker authenticates clients. The messages under one write ACL
+    /// pattern may then take only a part of the limit, so that one user cannot fill it.
     fn fits_limits(
         &mut self,
         mqtt_topic: &str,
@@ -181,7 +192,9 @@ impl RetainedStore {
         }
     }
 
-    /// The bytes of all retained messages in the same scope as `mqtt_topic`, which is the narrowest ACL pattern that allows writing it. It counts all scopes first if they are missing or outdated.
+    /// The bytes of all retained messages in the same scope as `mqtt_topic`, which is the narrowest
+    /// ACL pattern that allows writing it. It counts all scopes first if they are missing or
+    /// outdated.
     fn bytes_in_scope(
         &mut self,
         mqtt_topic: &str,
@@ -212,9 +225,12 @@ impl RetainedStore {
             .usage_of(&scopes.scope_of(mqtt_topic, partition))
     }
 
-    /// Retains `incoming` under its MQTT topic, or deletes that topic's message if the payload is empty. It ignores `incoming` if a later one is known.
+    /// Retains `incoming` under its MQTT topic, or deletes that topic's message if the payload is
+    /// empty. It ignores `incoming` if a later one is known.
     ///
-    /// Returns false if the size limit is reached. The MQTT topic then has no message, rather than an outdated one. MQTT publishers reserve space first, so this happens only to wills and records of other protocols.
+    /// Returns false if the size limit is reached. The MQTT topic then has no message, rather than
+    /// an outdated one. MQTT publishers reserve space first, so this happens only to wills and
+    /// records of other protocols.
     pub(super) fn store(
         &mut self,
         incoming: &RetainedMessage,
@@ -232,7 +248,9 @@ impl RetainedStore {
         }
 
         let stored = self.by_name.get(mqtt_topic);
-        // A new shard leader reads some records again, so `incoming` can be older than the stored message. Across partitions, only timestamps give an order. One in the future comes from a wrong clock, and is ignored.
+        // A new shard leader reads some records again, so `incoming` can be older than the stored
+        // message. Across partitions, only timestamps give an order. One in the future comes from a
+        // wrong clock, and is ignored.
         let is_newer = |old: RetainedMessage| {
             if old.partition == incoming.partition {
                 old.offset >= incoming.offset && old.timestamp >= incoming.timestamp
@@ -268,8 +286,8 @@ impl RetainedStore {
         has_space
     }
 
-    /// Handles a log that was truncated at `end`. Retained copies of its lost records stay, with offset -1, so that any later record
-    /// replaces them.
+    /// Handles a log that was truncated at `end`. Retained copies of its lost records stay, with
+    /// offset -1, so that any later record replaces them.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         let is_lost = |value: &[u8]| {
             decode::<(PartitionId, i64)>(value)
@@ -337,7 +355,8 @@ impl RetainedStore {
         }
     }
 
-    /// Lists the next level below `prefix` in the tree of MQTT topics that have retained messages. A branch is either a longer prefix, or a topic with a preview of its message (`kept`).
+    /// Lists the next level below `prefix` in the tree of MQTT topics that have retained messages.
+    /// A branch is either a longer prefix, or a topic with a preview of its message (`kept`).
     ///
     /// The flag says whether the list was cut off at `BRANCHES_MAX`.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {

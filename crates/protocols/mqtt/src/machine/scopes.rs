@@ -1,7 +1,8 @@
 //! Groups retained messages into scopes, each of which may take only a part of their memory.
 //!
-//! A record does not name its user. So a message counts for the narrowest ACL on MQTT topics that lets somebody write it, and
-//! for each user apart if that ACL has `%u`. Without such an ACL, it counts for its topic.
+//! A record does not name its user. So a message counts for the narrowest ACL on MQTT topics that
+//! lets somebody write it, and for each user apart if that ACL has `%u`. Without such an ACL, it
+//! counts for its topic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ fn write_patterns(policy: &Policy) -> BTreeSet<String> {
 }
 
 impl Scopes {
-    /// Builds the quota scopes for retained messages, one for each ACL pattern that allows writing, with no bytes counted yet. `%u` (user) and `%c` (client id) match any level.
+    /// Builds the quota scopes for retained messages, one for each ACL pattern that allows writing,
+    /// with no bytes counted yet. `%u` (user) and `%c` (client id) match any level.
     pub fn new(policy: Arc<Policy>) -> Scopes {
         let patterns = write_patterns(&policy);
         let mut by_filter = FilterTrie::<Vec<String>>::default();
@@ -59,13 +61,15 @@ impl Scopes {
         }
     }
 
-    /// Switches to a newer policy. Returns false if that one defines other scopes, so that the bytes have to be counted again.
+    /// Switches to a newer policy. Returns false if that one defines other scopes, so that the
+    /// bytes have to be counted again.
     pub fn update_policy(&mut self, policy: &Arc<Policy>) -> bool {
         let previous = std::mem::replace(&mut self.policy, policy.clone());
         std::ptr::eq(previous.acls(), policy.acls()) || write_patterns(policy) == self.patterns
     }
 
-    /// The quota scope of a retained message: the narrowest ACL pattern that matches its MQTT topic, with the user placeholder `%u` filled in, or else the id of its Kafka topic.
+    /// The quota scope of a retained message: the narrowest ACL pattern that matches its MQTT
+    /// topic, with the user placeholder `%u` filled in, or else the id of its Kafka topic.
     pub fn scope_of(&self, mqtt_topic: &str, partition: PartitionId) -> String {
         // A client chooses its id, so `%c` narrows nothing.
         let narrowness = |pattern: &&String| {
@@ -81,7 +85,8 @@ impl Scopes {
             .for_each_match(mqtt_topic, &mut |patterns| matching.extend(patterns));
 
         let Some(pattern) = matching.into_iter().max_by_key(narrowness) else {
-            // The leading `#` keeps this apart from all patterns, because no filter goes on after `#`.
+            // The leading `#` keeps this apart from all patterns, because no filter goes on after
+            // `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
         };
 

@@ -73,7 +73,8 @@ pub struct Will {
     pub lifetime_seconds: Option<u32>,
 }
 
-/// A batch of QoS 2 messages. It has a producer id of its session, so that appending it again makes no duplicate.
+/// A batch of QoS 2 messages. It has a producer id of its session, so that appending it again makes
+/// no duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackedBatch {
     /// Where it belongs.
@@ -130,7 +131,8 @@ pub struct Progress {
     pub last_id: u16,
     /// See [`PendingRetained`].
     pub pending_retained: Vec<PendingRetained>,
-    /// The packet id and a checksum of each QoS 2 message from the client, until the client releases the id.
+    /// The packet id and a checksum of each QoS 2 message from the client, until the client
+    /// releases the id.
     pub received: Vec<(u16, u32)>,
     /// The batches with the newest of those messages, while they may be missing in their topics.
     pub outbox: Vec<PackedBatch>,
@@ -150,7 +152,8 @@ pub enum SessionTask {
     Publish(Box<Will>, Peer),
     /// End a membership.
     Leave(Membership),
-    /// Like `Publish`, for a connection that has ended with its node. That connection had begun by this time.
+    /// Like `Publish`, for a connection that has ended with its node. That connection had begun by
+    /// this time.
     PublishOrphaned(Box<Will>, Peer, i64),
 }
 
@@ -178,7 +181,8 @@ pub(super) struct Session {
     /// Whether the log has a separate progress record after the session's record.
     #[serde(skip)]
     pub has_progress_record: bool,
-    /// When its last connection began, once that has ended. A replay forgets it, and `since_ms` stands in.
+    /// When its last connection began, once that has ended. A replay forgets it, and `since_ms`
+    /// stands in.
     #[serde(skip)]
     pub connected_ms: Option<i64>,
 }
@@ -215,7 +219,8 @@ impl Subscription {
 }
 
 impl Session {
-    /// When the session expires, unless its client comes back. `None` if it is connected, is over already, or never expires.
+    /// When the session expires, unless its client comes back. `None` if it is connected, is over
+    /// already, or never expires.
     pub(super) fn expires_at_ms(&self) -> Option<i64> {
         if self.expiry_seconds == NEVER_EXPIRES {
             None
@@ -242,7 +247,8 @@ impl Session {
         })
     }
 
-    /// The time `seconds` after the client disconnected. `None` while it is connected, or once the session is over.
+    /// The time `seconds` after the client disconnected. `None` while it is connected, or once the
+    /// session is over.
     fn time_after_disconnect(&self, seconds: u32) -> Option<i64> {
         (self.holder.is_none() && !self.is_over).then(|| self.since_ms + 1_000 * i64::from(seconds))
     }

@@ -1,4 +1,5 @@
-//! One partition of the state topic: replays its records, and passes requests and the time to its parts.
+//! One partition of the state topic: replays its records, and passes requests and the time to its
+//! parts.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -47,12 +48,14 @@ impl SessionShard {
         shard
     }
 
-    /// To be called before the replay of a restored log. Its clients have had no cluster to return to until now.
+    /// To be called before the replay of a restored log. Its clients have had no cluster to return
+    /// to until now.
     pub fn restore_at(&mut self, now_ms: i64) {
         self.table.restored_ms = Some(now_ms);
     }
 
-    /// Applies a record of the shard's state log. The key is one byte for the kind of entry, followed by the entry's name. Unknown kinds come from a later release, and are skipped.
+    /// Applies a record of the shard's state log. The key is one byte for the kind of entry,
+    /// followed by the entry's name. Unknown kinds come from a later release, and are skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((&kind, name)) = key.split_first() else {
             return;
@@ -85,8 +88,8 @@ impl SessionShard {
             .collect();
     }
 
-    /// Records that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
-    /// longer.
+    /// Records that the true time may be later than the clock by `ms`. Sessions that lose their
+    /// connection meanwhile last that much longer.
     pub fn set_clock_uncertainty(&mut self, ms: i64) {
         self.table.clock_uncertainty_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
     }
@@ -200,8 +203,8 @@ impl SessionShard {
         }
     }
 
-    /// Runs the timers, and detaches the connections of lost nodes. `is_lost` gets a node's id and epoch. Returns the connections that
-    /// have lost their sessions.
+    /// Runs the timers, and detaches the connections of lost nodes. `is_lost` gets a node's id and
+    /// epoch. Returns the connections that have lost their sessions.
     pub fn tick(
         &mut self,
         now_ms: i64,
@@ -256,16 +259,19 @@ impl SessionShard {
         self.shares.all()
     }
 
-    /// Reports which offsets of a partition retention must not delete. It calls `claim` with who needs them, their leader epoch and the range.
+    /// Reports which offsets of a partition retention must not delete. It calls `claim` with who
+    /// needs them, their leader epoch and the range.
     ///
-    /// Three parties need records: the shard's own scan, which copies retained messages; sessions with unacknowledged messages; and shared subscriptions.
+    /// Three parties need records: the shard's own scan, which copies retained messages; sessions
+    /// with unacknowledged messages; and shared subscriptions.
     pub fn retention_claims(
         &self,
         partition: PartitionId,
         mut claim: impl FnMut(Claimant, Option<i32>, Range<i64>),
     ) {
         let index = &self.table.index;
-        // A new leader of the shard scans again from the stored position. Sessions may need any record from there on.
+        // A new leader of the shard scans again from the stored position. Sessions may need any
+        // record from there on.
         let checkpoint_offset = index.stored_scan_end(partition);
         claim(
             Claimant::RetainedScan,
@@ -312,9 +318,12 @@ impl SessionShard {
         self.table.index.scan_start(topic)
     }
 
-    /// Updates the shard to the present topic mappings. `mapped` has the MQTT topic prefix of each mapped partition, and `prefixes` that of each Kafka topic. The shard accepts no client before it knows them.
+    /// Updates the shard to the present topic mappings. `mapped` has the MQTT topic prefix of each
+    /// mapped partition, and `prefixes` that of each Kafka topic. The shard accepts no client
+    /// before it knows them.
     ///
-    /// Returns each partition whose mapping was removed or changed, with the number of messages that waited there for offline clients.
+    /// Returns each partition whose mapping was removed or changed, with the number of messages
+    /// that waited there for offline clients.
     pub fn update_mappings(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
@@ -338,7 +347,8 @@ impl SessionShard {
         dropped_counts
     }
 
-    /// Sets the MQTT topic prefix that is mapped to a partition. A new prefix drops the messages that wait there for offline clients. Returns how many those are.
+    /// Sets the MQTT topic prefix that is mapped to a partition. A new prefix drops the messages
+    /// that wait there for offline clients. Returns how many those are.
     pub fn set_prefix(
         &mut self,
         partition: PartitionId,
@@ -355,8 +365,8 @@ impl SessionShard {
         dropped_count
     }
 
-    /// Counts the messages that offline clients lose because a partition's mapping was removed or changed. It also queues work that
-    /// counts them for the shared subscriptions.
+    /// Counts the messages that offline clients lose because a partition's mapping was removed or
+    /// changed. It also queues work that counts them for the shared subscriptions.
     fn count_unmapped_backlog(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
         let index = &self.table.index;
         if let Some((prefix, scanned)) = index
@@ -382,7 +392,8 @@ impl SessionShard {
         self.table.index.epochs()
     }
 
-    /// Records that the shard's offsets in a scanned partition are valid in this leader epoch. The next tick stores all such changes together.
+    /// Records that the shard's offsets in a scanned partition are valid in this leader epoch. The
+    /// next tick stores all such changes together.
     pub fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
         if self.epoch(partition) != Some(epoch) {
             self.table.index.set_epoch(partition, epoch);
@@ -390,7 +401,9 @@ impl SessionShard {
         }
     }
 
-    /// Handles a log truncation: moves the scan, the shared subscriptions and the retained messages back to `end`, where the leader epoch of their offsets has ended. Each session has an epoch of its own, and moves when its client returns.
+    /// Handles a log truncation: moves the scan, the shared subscriptions and the retained messages
+    /// back to `end`, where the leader epoch of their offsets has ended. Each session has an epoch
+    /// of its own, and moves when its client returns.
     pub fn rewind(&mut self, partition: PartitionId, end: i64, epoch: i32, changes: &mut Changes) {
         self.retained.rewind(partition, end, changes);
         self.shares.rewind(partition, end, changes);
@@ -404,7 +417,8 @@ impl SessionShard {
         self.table.index.checkpoint(changes);
     }
 
-    /// Indexes the records in `offsets` and stores their retained messages, if those offsets continue the scan. `shard_index` is the shard's own partition.
+    /// Indexes the records in `offsets` and stores their retained messages, if those offsets
+    /// continue the scan. `shard_index` is the shard's own partition.
     ///
     /// Returns how many messages it had no space to retain.
     pub fn apply_records(
@@ -443,7 +457,8 @@ impl SessionShard {
             .filter_map(|record| record.retainable.as_deref())
             .filter(|retainable| retainable.shard == shard_index)
         {
-            // The later timestamp wins among retained messages. So lower one that is in the future, or it would outrank the messages that follow it.
+            // The later timestamp wins among retained messages. So lower one that is in the future,
+            // or it would outrank the messages that follow it.
             let with_clamped_timestamp = (retained.timestamp > now_ms).then(|| RetainedMessage {
                 timestamp: now_ms,
                 ..retained.clone()
@@ -458,7 +473,8 @@ impl SessionShard {
             has_future_record |= with_clamped_timestamp.is_some();
         }
 
-        // Store the scan position now. A new leader that read such a record again would clamp it to a later time, and so bring back a message that was replaced.
+        // Store the scan position now. A new leader that read such a record again would clamp it to
+        // a later time, and so bring back a message that was replaced.
         if has_future_record {
             self.table.index.checkpoint(changes);
         }

@@ -1,6 +1,7 @@
 //! The members of shared subscriptions. The messages are in queues, which the generation names.
 //!
-//! A shared subscription ends with its last member. One that begins again has another generation, and so gets no old messages.
+//! A shared subscription ends with its last member. One that begins again has another generation,
+//! and so gets no old messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +17,8 @@ use super::session::Membership;
 
 /// The most shared subscriptions of a shard. Each one reads its partitions whole.
 const SHARES_MAX: usize = 1_024;
-/// The most shared subscriptions that one principal may have created, so that it cannot shut others out.
+/// The most shared subscriptions that one principal may have created, so that it cannot shut others
+/// out.
 const SHARES_PER_PRINCIPAL_MAX: usize = 128;
 /// The most members of a shared subscription. Each change writes them all.
 const MEMBERS_MAX: usize = 10_000;
@@ -26,7 +28,8 @@ const MEMBERS_MAX: usize = 10_000;
 pub struct Generation {
     /// The random number of its first member.
     pub id: u64,
-    /// Where its queue begins in each partition. A start changes only if the log loses it, which makes another queue.
+    /// Where its queue begins in each partition. A start changes only if the log loses it, which
+    /// makes another queue.
     pub starts: PartitionOffsets,
 }
 
@@ -53,13 +56,15 @@ struct SharedSubscription {
     generation: Generation,
     founder: Option<Box<str>>,
     members: BTreeSet<u64>,
-    /// The members of each principal, in the trailer. It lacks those that have joined under an earlier release, or without authentication.
+    /// The members of each principal, in the trailer. It lacks those that have joined under an
+    /// earlier release, or without authentication.
     #[serde(skip)]
     users: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
 impl SharedSubscription {
-    /// Whether another member of `principal` fits the total and the per-user limit. A member without authentication has no per-user limit.
+    /// Whether another member of `principal` fits the total and the per-user limit. A member
+    /// without authentication has no per-user limit.
     fn can_add_member(&self, principal: Option<&str>) -> bool {
         let members_of_user = || {
             principal
@@ -128,9 +133,11 @@ impl SharedSubscriptions {
             .map(|(id, starts)| Work::DeleteShareQueues(*id, starts.clone()))
     }
 
-    /// Adds a member to a shared subscription. Returns the subscription's id and start offsets, or `None` if a limit is reached.
+    /// Adds a member to a shared subscription. Returns the subscription's id and start offsets, or
+    /// `None` if a limit is reached.
     ///
-    /// A new subscription starts at `start_offsets`. `scanned` has the offsets that the shard has read in each partition.
+    /// A new subscription starts at `start_offsets`. `scanned` has the offsets that the shard has
+    /// read in each partition.
     pub(super) fn join(
         &mut self,
         membership: &Membership,
@@ -160,7 +167,8 @@ impl SharedSubscriptions {
         }
 
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
-            // Record a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
+            // Record a start in every scanned partition, because a later mapping may bring another
+            // one within the filter's reach.
             let starts: BTreeMap<_, _> = scanned
                 .iter()
                 .map(|(id, offsets)| (*id, offsets.end))
@@ -222,9 +230,12 @@ impl SharedSubscriptions {
         Some(logins.into_iter().collect())
     }
 
-    /// The id and the start offsets of the shared subscription `name`, which together are its generation.
+    /// The id and the start offsets of the shared subscription `name`, which together are its
+    /// generation.
     ///
-    /// `scanned` has the offsets that the shard has read in each partition. A partition that has no start yet was mapped after the subscription began, so it starts at the first of those offsets. That is stored.
+    /// `scanned` has the offsets that the shard has read in each partition. A partition that has no
+    /// start yet was mapped after the subscription began, so it starts at the first of those
+    /// offsets. That is stored.
     pub(super) fn generation(
         &mut self,
         name: &str,
@@ -247,7 +258,8 @@ impl SharedSubscriptions {
         Some(share.generation.clone())
     }
 
-    /// The generation id and the start offset in `partition` of each shared subscription whose filter can match MQTT topics with this prefix.
+    /// The generation id and the start offset in `partition` of each shared subscription whose
+    /// filter can match MQTT topics with this prefix.
     pub(super) fn starts_under(
         &self,
         prefix: &str,
@@ -267,7 +279,8 @@ impl SharedSubscriptions {
             })
     }
 
-    /// Handles a log that was truncated at `end`: each shared subscription that starts beyond it moves back there, and the queue of its old start is deleted.
+    /// Handles a log that was truncated at `end`: each shared subscription that starts beyond it
+    /// moves back there, and the queue of its old start is deleted.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         for (name, share) in &mut self.by_name {
             let Generation { id, starts } = &mut share.generation;
@@ -284,7 +297,8 @@ impl SharedSubscriptions {
         }
     }
 
-    /// Removes a member. With the last one, the shared subscription ends, and its queues are scheduled for deletion.
+    /// Removes a member. With the last one, the shared subscription ends, and its queues are
+    /// scheduled for deletion.
     pub(super) fn leave(
         &mut self,
         Membership {

@@ -1,4 +1,5 @@
-//! What a shard can tell an operator about one session. That of a connected client is up to a second old.
+//! What a shard can tell an operator about one session. That of a connected client is up to a
+//! second old.
 
 use gateway::PartitionId;
 
@@ -57,7 +58,9 @@ impl<'a> SessionView<'a> {
             })
     }
 
-    /// The offset ranges of a partition that can have a message which the client has not acknowledged. These are the ranges after its cursor in which its filters have matched, and the offsets of its messages in flight.
+    /// The offset ranges of a partition that can have a message which the client has not
+    /// acknowledged. These are the ranges after its cursor in which its filters have matched, and
+    /// the offsets of its messages in flight.
     pub fn unacknowledged_ranges(
         self,
         partition: PartitionId,
@@ -111,7 +114,9 @@ impl<'a> SessionView<'a> {
             .map(|subscription| &*subscription.filter)
     }
 
-    /// Finds the unshared subscription with the highest QoS that matches the MQTT topic `mqtt_topic`, and the delivery state of the record at `offset` for it. Subscriptions that began before the record come first.
+    /// Finds the unshared subscription with the highest QoS that matches the MQTT topic
+    /// `mqtt_topic`, and the delivery state of the record at `offset` for it. Subscriptions that
+    /// began before the record come first.
     #[must_use]
     pub fn delivery_state(
         self,

@@ -54,7 +54,8 @@ impl Limits {
             .ok()
     }
 
-    /// The settings for these limits, each as `NAME=VALUE`. A value outside Walser's range is clamped, and gets a note.
+    /// The settings for these limits, each as `NAME=VALUE`. A value outside Walser's range is
+    /// clamped, and gets a note.
     pub(super) fn settings(&self, notes: &mut Vec<String>) -> Vec<String> {
         let mut settings = Vec::new();
         for (name, requested, range) in [

@@ -1,4 +1,5 @@
-//! What a session reads by itself: the partitions in which it is behind, retained messages, and messages to send again.
+//! What a session reads by itself: the partitions in which it is behind, retained messages, and
+//! messages to send again.
 //!
 //! A failed read is repeated as long as the connection lasts.
 
@@ -41,9 +42,11 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     outcome
 }
 
-/// Reads the page of retained messages that match `filter` and follow the MQTT topic `after`. The shards first catch up to the log offsets in `barrier`.
+/// Reads the page of retained messages that match `filter` and follow the MQTT topic `after`. The
+/// shards first catch up to the log offsets in `barrier`.
 ///
-/// If the node's memory for deliveries cannot hold the page, this drops it, waits, and reads it again.
+/// If the node's memory for deliveries cannot hold the page, this drops it, waits, and reads it
+/// again.
 async fn fetch_retained_page(
     agent: &MqttAgent,
     filter: &str,
@@ -66,7 +69,9 @@ async fn fetch_retained_page(
     }
 }
 
-/// Spawns the read of the next page of retained messages for a subscription. The shards first catch up to the log offsets in `barrier`. A failure is returned after a pause, because the caller retries at once.
+/// Spawns the read of the next page of retained messages for a subscription. The shards first catch
+/// up to the log offsets in `barrier`. A failure is returned after a pause, because the caller
+/// retries at once.
 fn spawn_page_read(
     agent: MqttAgent,
     pending: PendingRetained,
@@ -78,7 +83,8 @@ fn spawn_page_read(
     })
 }
 
-/// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
+/// The first offset from `cursor` on that has to be read: the next one at which the backlog can
+/// have a match.
 fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|span| span.end > cursor);
     span.map_or(backlog.indexed_end, |span| {
@@ -87,9 +93,11 @@ fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     .max(cursor)
 }
 
-/// Counts the offsets from `from` to the end of a read that have no record, as after compaction or retention.
+/// Counts the offsets from `from` to the end of a read that have no record, as after compaction or
+/// retention.
 ///
-/// `backlog` has the offset ranges (spans) in which the session's filters had matched. If it is given, only gaps in those ranges count.
+/// `backlog` has the offset ranges (spans) in which the session's filters had matched. If it is
+/// given, only gaps in those ranges count.
 fn count_missing_offsets(backlog: Option<&Backlog>, from: i64, response: &Response) -> u64 {
     let mut next = from;
     let mut count = 0;
@@ -129,7 +137,9 @@ impl Session {
             })
     }
 
-    /// Begins or finishes a catch-up read in a partition where the session lags behind the node's fetcher. A finished read becomes the chunk to deliver. It is pending also if no partition lags.
+    /// Begins or finishes a catch-up read in a partition where the session lags behind the node's
+    /// fetcher. A finished read becomes the chunk to deliver. It is pending also if no partition
+    /// lags.
     pub(crate) fn poll_catch_up(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(running) = self
             .catch_up
@@ -151,7 +161,8 @@ impl Session {
         {
             self.count_lost_records(&mapped, from, &response);
             if response.offset < from {
-                // The log was truncated, so the stored ranges in which the session's filters had matched are wrong.
+                // The log was truncated, so the stored ranges in which the session's filters had
+                // matched are wrong.
                 self.catch_up
                     .get_or_insert_default()
                     .forget_backlog(partition);
@@ -187,7 +198,8 @@ impl Session {
         }
     }
 
-    /// Starts a catch-up read of the next lagging partition, unless the session has caught up with the node's fetcher or no longer subscribes to the partition.
+    /// Starts a catch-up read of the next lagging partition, unless the session has caught up with
+    /// the node's fetcher or no longer subscribes to the partition.
     fn begin_catch_up_read(&mut self) -> Poll<()> {
         let Some((partition, cursor)) = self.next_lagging_partition() else {
             return Poll::Pending;
@@ -209,13 +221,15 @@ impl Session {
         let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
 
         match mapped {
-            // The session has read all that came while it was offline, and the node's fetcher takes over.
+            // The session has read all that came while it was offline, and the node's fetcher takes
+            // over.
             Some(_) if from >= reconnect_offset && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.set_behind_cursor(partition, from);
                 let memory_reservation = self.agent.new_delivery_reservation(&mapped.mapping.topic);
                 let response = AbortOnDrop::new(async move {
-                    // While the log may be truncated, the result would be dropped and the next read would begin at once. So pause first.
+                    // While the log may be truncated, the result would be dropped and the next read
+                    // would begin at once. So pause first.
                     if fanout.may_be_truncated(partition) {
                         sleep(RETRY_BACKOFF).await;
                     }
@@ -245,7 +259,8 @@ impl Session {
         Poll::Ready(())
     }
 
-    /// Matches the records of a catch-up read against the session's filters, and makes them the chunk to deliver next. A hit pairs a message with a subscription that matches it.
+    /// Matches the records of a catch-up read against the session's filters, and makes them the
+    /// chunk to deliver next. A hit pairs a message with a subscription that matches it.
     fn set_current_chunk(&mut self, mapped: &MappedPartition, response: &Response) {
         let mut filters = FilterTrie::default();
         for (subscription_key, filter) in self.filters() {
@@ -276,7 +291,8 @@ impl Session {
         });
     }
 
-    /// The next retained message that a new subscription has yet to receive, with the subscription key. `None` if there is none left.
+    /// The next retained message that a new subscription has yet to receive, with the subscription
+    /// key. `None` if there is none left.
     pub(crate) fn poll_retained(
         &mut self,
         context: &mut Context<'_>,
@@ -323,8 +339,8 @@ impl Session {
             };
             pending.after.clone_from(&retained.message.name);
 
-            // A message beyond the barrier reaches the subscription from its partition. But that path drops messages with
-            // QoS 0 from the time when the client was offline.
+            // A message beyond the barrier reaches the subscription from its partition. But that
+            // path drops messages with QoS 0 from the time when the client was offline.
             let is_beyond_barrier = partition_value(barrier, retained.partition)
                 .is_some_and(|barrier_offset| retained.offset >= barrier_offset);
             let was_offline = catch_up.backlog.iter().any(|backlog| {
@@ -340,7 +356,8 @@ impl Session {
         Poll::Ready(None)
     }
 
-    /// Reads a message again that an earlier connection has sent, for its retransmission. `None` if it is gone, or the client may no longer read it.
+    /// Reads a message again that an earlier connection has sent, for its retransmission. `None` if
+    /// it is gone, or the client may no longer read it.
     pub fn reread(
         &self,
         source: Source,
@@ -352,7 +369,8 @@ impl Session {
                 .flat_map(|catch_up| &catch_up.epoch_checks)
                 .map(|check| (check.partition, check.epoch)),
         );
-        // A task of its own, because a future that is not polled must not wait in the queue for delivery memory.
+        // A task of its own, because a future that is not polled must not wait in the queue for
+        // delivery memory.
         AbortOnDrop::new(async move {
             let shard_client = &agent.fanout.shard_client;
             let (partition, offset) = match source {
@@ -423,7 +441,8 @@ impl Session {
 }
 
 impl MqttAgent {
-    /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
+    /// Whether the client may read a retained message. The permissions on the topic that the
+    /// message came from count.
     pub(crate) fn may_read_retained(&self, retained: &RetainedMessage) -> bool {
         let RetainedMessage {
             partition,

@@ -1,4 +1,5 @@
-//! Picks the next message for a session's client, and applies the options of its subscriptions and its permissions.
+//! Picks the next message for a session's client, and applies the options of its subscriptions and
+//! its permissions.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -55,7 +56,8 @@ impl Delivery {
         }
     }
 
-    /// Adds the copy for a matching subscription. It keeps the RETAIN flag only with Retain As Published.
+    /// Adds the copy for a matching subscription. It keeps the RETAIN flag only with Retain As
+    /// Published.
     fn add_copy(&mut self, subscription: &Subscription) {
         self.copies.push(CopyOptions {
             qos: subscription.qos.min(self.message.qos),
@@ -64,7 +66,8 @@ impl Delivery {
         });
     }
 
-    /// Adds the copy that a new subscription gets of a retained message. It always has the RETAIN flag.
+    /// Adds the copy that a new subscription gets of a retained message. It always has the RETAIN
+    /// flag.
     fn add_retained_copy(&mut self, subscription: &Subscription) {
         self.copies.push(CopyOptions {
             qos: subscription.qos.min(self.message.qos),
@@ -75,9 +78,11 @@ impl Delivery {
 }
 
 impl CurrentChunk {
-    /// Prepares a session's part of the fetched records for delivery. A hit pairs a message with a subscription that matches it.
+    /// Prepares a session's part of the fetched records for delivery. A hit pairs a message with a
+    /// subscription that matches it.
     ///
-    /// The hits of all subscriptions are merged in descending order, so that the next one can be popped. Those before the entry's start offset are dropped, because the session has had them.
+    /// The hits of all subscriptions are merged in descending order, so that the next one can be
+    /// popped. Those before the entry's start offset are dropped, because the session has had them.
     fn of(entry: InboxEntry) -> CurrentChunk {
         let InboxEntry {
             chunk,
@@ -104,7 +109,8 @@ impl CurrentChunk {
             *offset < from
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
-        // These records come from the node's fetcher, so none counts as published while the client was offline.
+        // These records come from the node's fetcher, so none counts as published while the client
+        // was offline.
         CurrentChunk {
             chunk,
             hits,
@@ -114,7 +120,8 @@ impl CurrentChunk {
 }
 
 impl Session {
-    /// The next message to deliver. It waits while the client's fetch quota throttles it, and moves the cursors past the message. [`Session::poll_eviction`] has to be polled by the same task.
+    /// The next message to deliver. It waits while the client's fetch quota throttles it, and moves
+    /// the cursors past the message. [`Session::poll_eviction`] has to be polled by the same task.
     ///
     /// The fetch quota pays for each copy that the client gets, which are at most `copies_max`.
     pub fn poll_next(&mut self, context: &mut Context<'_>, copies_max: usize) -> Poll<Delivery> {
@@ -141,7 +148,8 @@ impl Session {
         Poll::Pending
     }
 
-    /// Frees all messages that the session holds in memory, and keeps only its cursors until the client takes messages again.
+    /// Frees all messages that the session holds in memory, and keeps only its cursors until the
+    /// client takes messages again.
     pub fn stall(&mut self) {
         self.release_buffers();
         if let Some(catch_up) = &mut self.catch_up {
@@ -160,7 +168,8 @@ impl Session {
                 .is_some_and(|catch_up| catch_up.next_page.is_some())
     }
 
-    /// Frees the fetched records that the session buffers while its delivery is paused. They are read from the log again later. The session may be waiting for that very memory.
+    /// Frees the fetched records that the session buffers while its delivery is paused. They are
+    /// read from the log again later. The session may be waiting for that very memory.
     pub fn release_buffers(&mut self) {
         self.inbox.stall(
             self.current_chunk
@@ -196,7 +205,8 @@ impl Session {
             return Poll::Ready(self.next_from_current_chunk());
         }
 
-        // The fetchers, the shared subscriptions and the session's own reads take turns, so that none starves the others.
+        // The fetchers, the shared subscriptions and the session's own reads take turns, so that
+        // none starves the others.
         self.rotation = self.rotation.wrapping_add(1);
         let first_source = self.rotation % 3;
         for source in (first_source..first_source + 3).map(|step| step % 3) {
@@ -233,10 +243,12 @@ impl Session {
         }
     }
 
-    /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if that is gone.
+    /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if
+    /// that is gone.
     fn sys_stat_delivery(&self, subscription_key: u64, message: Message) -> Option<Delivery> {
         let is_retained = message.is_retained;
-        // A statistic is in no log, so it cannot be retransmitted. `Source::Arrived` stands for that.
+        // A statistic is in no log, so it cannot be retransmitted. `Source::Arrived` stands for
+        // that.
         let mut delivery = Delivery::new(Arc::new(message), Origin::Unshared(Source::Arrived));
         let subscription = self.subscription(subscription_key)?;
         if is_retained {
@@ -247,8 +259,8 @@ impl Session {
         Some(delivery)
     }
 
-    /// The delivery of a retained message to the subscription with `subscription_key`. `None` if that is gone or skips the message, or if the client
-    /// may not read it.
+    /// The delivery of a retained message to the subscription with `subscription_key`. `None` if
+    /// that is gone or skips the message, or if the client may not read it.
     fn retained_delivery(
         &self,
         subscription_key: u64,
@@ -271,8 +283,8 @@ impl Session {
         Some(delivery)
     }
 
-    /// The delivery of a leased message to the shared subscription with `subscription_key`. `None` if that is gone; the message then goes to another
-    /// member.
+    /// The delivery of a leased message to the shared subscription with `subscription_key`. `None`
+    /// if that is gone; the message then goes to another member.
     fn shared_delivery(
         &self,
         subscription_key: u64,
@@ -290,7 +302,8 @@ impl Session {
         !subscription.skips_own || message.publisher != self.agent.client_id().as_bytes()
     }
 
-    /// Takes the next message out of the current chunk. Returns `None` if the client does not get that message.
+    /// Takes the next message out of the current chunk. Returns `None` if the client does not get
+    /// that message.
     fn next_from_current_chunk(&mut self) -> Option<Delivery> {
         let mut current = self.current_chunk.take()?;
         let message_index = current.hits.last()?.message_index;
@@ -312,7 +325,8 @@ impl Session {
                     .is_none_or(|since| offset >= since)
                 && self.passes_no_local(subscription, &delivery.message)
             {
-                // An open transaction may have delayed this record from before the subscription. It then counts only as a retained message.
+                // An open transaction may have delayed this record from before the subscription. It
+                // then counts only as a retained message.
                 let mut held_back_ranges = self.pre_subscription_records.iter();
                 match held_back_ranges.find(|range| {
                     (range.subscription_key, range.partition) == (subscription_key, partition)

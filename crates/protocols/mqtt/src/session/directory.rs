@@ -1,4 +1,5 @@
-//! Finds the subscriptions of a session by their texts, and counts their bytes. A small session uses a linear search instead.
+//! Finds the subscriptions of a session by their texts, and counts their bytes. A small session
+//! uses a linear search instead.
 
 use super::{KeyedSubscription, Session, SubscriptionIndex, index_of};
 use crate::machine::Subscription;
@@ -36,7 +37,8 @@ impl Session {
         )
     }
 
-    /// The position of the subscription with the same filter and group. A large session builds a hash index on first use.
+    /// The position of the subscription with the same filter and group. A large session builds a
+    /// hash index on first use.
     pub(super) fn position_of(&mut self, target: &Subscription) -> Option<usize> {
         fn key(subscription: &Subscription) -> (&str, Option<&str>) {
             (

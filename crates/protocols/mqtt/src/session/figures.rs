@@ -1,4 +1,5 @@
-//! The statistics below `$SYS`, with Mosquitto's names. They are those of the client's node, have QoS 0, and are stored nowhere.
+//! The statistics below `$SYS`, with Mosquitto's names. They are those of the client's node, have
+//! QoS 0, and are stored nowhere.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -73,7 +74,8 @@ fn collect_sys_messages(agent: &MqttAgent) -> Vec<Message> {
 }
 
 impl Session {
-    /// Starts to send the broker's statistics to a new subscription, if it is below `$SYS` and not shared.
+    /// Starts to send the broker's statistics to a new subscription, if it is below `$SYS` and not
+    /// shared.
     pub(super) fn start_sys_stats(&mut self, subscription_key: u64, subscription: &Subscription) {
         if subscription.filter.starts_with("$SYS/") && subscription.membership.is_none() {
             let mut subscription_keys = self
@@ -96,7 +98,8 @@ impl Session {
         }
     }
 
-    /// The next `$SYS` statistic that the client subscribes to and may read, with the key of its subscription. New values are collected once per `PERIOD`.
+    /// The next `$SYS` statistic that the client subscribes to and may read, with the key of its
+    /// subscription. New values are collected once per `PERIOD`.
     pub(super) fn poll_sys_stat(&mut self, context: &mut Context<'_>) -> Poll<(u64, Message)> {
         let Some(SysStatistics {
             timer,

@@ -26,10 +26,11 @@ use crate::machine::{Message, PackedBatch};
 use crate::record;
 use crate::special::split_delay;
 
-/// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the partition recognizes a repeated one, and
-/// refuses an older one.
+/// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the
+/// partition recognizes a repeated one, and refuses an older one.
 const PRODUCER_EPOCH_COUNT: u64 = i16::MAX as u64;
-/// How many open batches are searched linearly. Most batchers have one batch, but copies for queues can make thousands.
+/// How many open batches are searched linearly. Most batchers have one batch, but copies for queues
+/// can make thousands.
 const LINEAR_SEARCH_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
@@ -108,9 +109,11 @@ impl RecordBatcher<'_> {
         self.publisher.0
     }
 
-    /// Adds a message with a valid name, which its publisher may write. `packet_id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
+    /// Adds a message with a valid name, which its publisher may write. `packet_id` is its packet
+    /// id for [`PackedBatch::ids`], if it has QoS 2.
     ///
-    /// Returns `None` if it has to wait for the next batcher. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare_topic`].
+    /// Returns `None` if it has to wait for the next batcher. After [`Kind::NoTopic`], the caller
+    /// has to call [`ShardClient::prepare_topic`].
     pub fn add(
         &mut self,
         message: &Message,
@@ -231,7 +234,9 @@ impl RecordBatcher<'_> {
 
     /// Builds the record batches.
     ///
-    /// `outbox` is set for QoS 2 messages that are saved with their session, and may be appended again after a failover. It has the session, and how many such sets the session has had. The producer id and epoch are derived from both, so that the partition discards the duplicates.
+    /// `outbox` is set for QoS 2 messages that are saved with their session, and may be appended
+    /// again after a failover. It has the session, and how many such sets the session has had. The
+    /// producer id and epoch are derived from both, so that the partition discards the duplicates.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
         let finish = |OpenBatch {
                           partition,
@@ -240,7 +245,9 @@ impl RecordBatcher<'_> {
                           ..
                       }| {
             if let Some((session, outbox_number)) = outbox {
-                // The number is the producer epoch, and its overflow goes into the producer id. After an unclean recovery, the session repeats numbers, so it needs another id too. `for_gateway` discards the lowest three bits.
+                // The number is the producer epoch, and its overflow goes into the producer id.
+                // After an unclean recovery, the session repeats numbers, so it needs another id
+                // too. `for_gateway` discards the lowest three bits.
                 let id_offset = ((outbox_number / PRODUCER_EPOCH_COUNT) << 32)
                     .wrapping_add(u64::from(session.recovery_epoch) << 3);
                 let id =
@@ -272,9 +279,11 @@ impl RecordBatcher<'_> {
 }
 
 impl Batches<'_> {
-    /// The index of the record batch that takes a message of `size` bytes, or `None` if the message has to wait until these batches are sent.
+    /// The index of the record batch that takes a message of `size` bytes, or `None` if the message
+    /// has to wait until these batches are sent.
     ///
-    /// A topic rejects whole batches. So messages share one only if the topic treats them alike: all delayed or none, and with the same schema.
+    /// A topic rejects whole batches. So messages share one only if the topic treats them alike:
+    /// all delayed or none, and with the same schema.
     fn select_batch(
         &mut self,
         topic: &TopicImage,
@@ -313,7 +322,8 @@ impl Batches<'_> {
         among_first.or_else(|| self.overflow_indexes.get(&partition).copied())
     }
 
-    /// Begins an empty record batch for a partition, and returns its index. If the topic demands schemas, all later payloads must have the same schema as `first`.
+    /// Begins an empty record batch for a partition, and returns its index. If the topic demands
+    /// schemas, all later payloads must have the same schema as `first`.
     fn open_batch(
         &mut self,
         topic: &TopicImage,
@@ -384,7 +394,8 @@ impl Session {
         async move { shard_client.prepare_topic(mqtt_topic).await }
     }
 
-    /// Appends the batches of a [`RecordBatcher`], waits for all in-sync replicas, and charges the produce quota. Returns the outcome of each.
+    /// Appends the batches of a [`RecordBatcher`], waits for all in-sync replicas, and charges the
+    /// produce quota. Returns the outcome of each.
     ///
     /// `is_outbox` says that the batches are saved with the session, and have its producer id.
     pub fn append(
@@ -408,7 +419,8 @@ impl Session {
                 ))
             });
 
-            // Most clients publish one message at a time, and a join would allocate and move its future twice.
+            // Most clients publish one message at a time, and a join would allocate and move its
+            // future twice.
             let outcomes: Vec<Result<RecoveryCheck>> = if packed_batches.len() == 1
                 && let Some(append) = appends.next()
             {
@@ -422,7 +434,8 @@ impl Session {
                     packed_batches.iter().map(|packed| packed.batch.len()).sum(),
                 )
                 .await;
-            // An unclean recovery during the quota's pause may have lost the records, so they must not be acknowledged.
+            // An unclean recovery during the quota's pause may have lost the records, so they must
+            // not be acknowledged.
             outcomes
                 .into_iter()
                 .map(|appended| appended?.require_no_recovery_since(shard_client.node()))
@@ -432,7 +445,8 @@ impl Session {
 }
 
 impl ShardClient {
-    /// An empty batcher, which collects the messages of `client_id` into one record batch per partition. `publisher` is the client's principal and address.
+    /// An empty batcher, which collects the messages of `client_id` into one record batch per
+    /// partition. `publisher` is the client's principal and address.
     pub(crate) fn record_batcher<'a>(
         &'a self,
         client_id: &'a str,
@@ -456,8 +470,8 @@ impl ShardClient {
         }
     }
 
-    /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so Walser switches them on
-    /// automatically only for MQTT's default topic.
+    /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so
+    /// Walser switches them on automatically only for MQTT's default topic.
     pub(crate) fn check_delay(&self, config: &BrokerConfig, mqtt_topic: &str) -> Result<()> {
         Kind::Invalid.ensure(
             config.mqtt.routing_key_of(mqtt_topic).is_none(),
@@ -484,8 +498,8 @@ impl ShardClient {
         )
     }
 
-    /// Creates the topic that stores an MQTT topic name, or enables delays on it if it exists. An operator has named it in a mapping, so
-    /// the permission to publish is enough.
+    /// Creates the topic that stores an MQTT topic name, or enables delays on it if it exists. An
+    /// operator has named it in a mapping, so the permission to publish is enough.
     pub(crate) async fn prepare_topic(&self, mqtt_topic: &str) -> Result<()> {
         let config = self.node().config();
         let (delay_seconds, mqtt_topic) = split_delay(mqtt_topic)?;
@@ -494,7 +508,8 @@ impl ShardClient {
             return self.ensure_mapped_topic(mapping).await.map(drop);
         };
 
-        // Delays are enabled automatically only on the default topic, whose mapping has the empty prefix.
+        // Delays are enabled automatically only on the default topic, whose mapping has the empty
+        // prefix.
         if delay_seconds > 0 && mapping.prefix.is_empty() {
             self.replicas.enable_delivery_delay(&topic.name).await?;
             self.wait_for_metadata_propagation().await;
@@ -506,7 +521,8 @@ impl ShardClient {
         Ok(())
     }
 
-    /// Turns a failed append into a success if the batch has copies for an AMQP queue whose topic has been deleted meanwhile. Such copies begin with the exchange header.
+    /// Turns a failed append into a success if the batch has copies for an AMQP queue whose topic
+    /// has been deleted meanwhile. Such copies begin with the exchange header.
     pub(crate) fn ignore_if_queue_deleted(
         &self,
         packed: &PackedBatch,
@@ -535,9 +551,12 @@ impl ShardClient {
         topic.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
-    /// Appends a record batch through a connection's `flow`, which waits while the partition's disk is full.
+    /// Appends a record batch through a connection's `flow`, which waits while the partition's disk
+    /// is full.
     ///
-    /// `is_outbox` marks a batch of QoS 2 messages that is saved with its session. It keeps the session's producer id, so that it is deduplicated after a failover. Any other batch gets the node's producer id.
+    /// `is_outbox` marks a batch of QoS 2 messages that is saved with its session. It keeps the
+    /// session's producer id, so that it is deduplicated after a failover. Any other batch gets the
+    /// node's producer id.
     async fn append(&self, flow: &WriteFlow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
         let PackedBatch {
             partition, batch, ..
@@ -574,7 +593,8 @@ impl ShardClient {
         Ok(())
     }
 
-    /// Builds the record batches for one message: one for its topic, and one for each AMQP queue that gets a copy. Creates the topic if it is missing.
+    /// Builds the record batches for one message: one for its topic, and one for each AMQP queue
+    /// that gets a copy. Creates the topic if it is missing.
     pub(crate) async fn build_batches(
         &self,
         message: &Message,

@@ -1,7 +1,8 @@
 //! Moves a session back after a log truncation.
 //!
-//! The offsets of a connected session have the leader epoch of their fetcher, which tells the inbox of a truncation. A resumed session
-//! has stored epochs. If one of them may be truncated, the session looks up its end offset, and reads nothing of that partition meanwhile.
+//! The offsets of a connected session have the leader epoch of their fetcher, which tells the inbox
+//! of a truncation. A resumed session has stored epochs. If one of them may be truncated, the
+//! session looks up its end offset, and reads nothing of that partition meanwhile.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
@@ -30,9 +31,12 @@ fn lower_offset(offsets: &mut PartitionOffsets, partition: PartitionId, end: i64
 }
 
 impl Session {
-    /// Waits until this node's fetchers have noticed each log truncation that a resumed session has already handled at another node. `stored_epochs` has the leader epochs of the session's offsets.
+    /// Waits until this node's fetchers have noticed each log truncation that a resumed session has
+    /// already handled at another node. `stored_epochs` has the leader epochs of the session's
+    /// offsets.
     ///
-    /// A fetcher that notices a truncation moves all sessions of this node back. This session would then get its newer messages again.
+    /// A fetcher that notices a truncation moves all sessions of this node back. This session would
+    /// then get its newer messages again.
     pub(crate) async fn await_fetchers(&mut self, stored_epochs: &Epochs) -> Result<()> {
         let fanout = self.agent.fanout.clone();
         let shard_client = &fanout.shard_client;
@@ -63,7 +67,8 @@ impl Session {
         Ok(())
     }
 
-    /// Starts a lookup of the end offset for each stored leader epoch of a resumed session whose records may have been truncated.
+    /// Starts a lookup of the end offset for each stored leader epoch of a resumed session whose
+    /// records may have been truncated.
     pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored_epochs: &Epochs) {
         for partition in partitions.iter().map(|mapped| mapped.id) {
             let may_be_truncated = |epoch: &i32| {
@@ -89,7 +94,8 @@ impl Session {
                         Err(_) => sleep(RETRY_BACKOFF).await,
                     }
                 }
-                // The partition is no longer mapped to MQTT topics, so there is nothing to move back.
+                // The partition is no longer mapped to MQTT topics, so there is nothing to move
+                // back.
                 Ok(i64::MAX)
             });
             self.catch_up
@@ -103,7 +109,9 @@ impl Session {
         }
     }
 
-    /// The leader epoch of the session's offsets in each partition, for storing the session. That is the epoch of the node's fetcher, or the stored one while its check for a truncation still runs.
+    /// The leader epoch of the session's offsets in each partition, for storing the session. That
+    /// is the epoch of the node's fetcher, or the stored one while its check for a truncation still
+    /// runs.
     ///
     /// Call this before reading the offsets. An epoch that is too old only repeats messages.
     pub(crate) fn leader_epochs(&self) -> Epochs {
@@ -120,7 +128,9 @@ impl Session {
         epochs.into_iter().collect()
     }
 
-    /// Polls the lookups of where the leader epochs of a resumed session's offsets have ended. For each one that has finished, it moves the session's offsets back to that end, if they are beyond it.
+    /// Polls the lookups of where the leader epochs of a resumed session's offsets have ended. For
+    /// each one that has finished, it moves the session's offsets back to that end, if they are
+    /// beyond it.
     pub(crate) fn poll_epoch_checks(&mut self, context: &mut Context<'_>) {
         let mut ends = PartitionOffsets::new();
         if let Some(catch_up) = &mut self.catch_up {
@@ -136,7 +146,8 @@ impl Session {
         }
 
         for (partition, end) in ends {
-            // The ranges in which the session's filters have matched are known only after its old offsets. So they cannot be used from `end` on.
+            // The ranges in which the session's filters have matched are known only after its old
+            // offsets. So they cannot be used from `end` on.
             if self.rewind(partition, end) {
                 self.truncate_backlog(partition, end);
             }
@@ -151,9 +162,11 @@ impl Session {
         }
     }
 
-    /// Moves all offsets of the session in a partition back to `end`, where its log was truncated. Returns whether any was beyond it.
+    /// Moves all offsets of the session in a partition back to `end`, where its log was truncated.
+    /// Returns whether any was beyond it.
     ///
-    /// These are its cursor, the starts of its subscriptions, and the offsets that separate retained from live messages. Records that were already read from the partition are dropped.
+    /// These are its cursor, the starts of its subscriptions, and the offsets that separate
+    /// retained from live messages. Records that were already read from the partition are dropped.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.truncations.push((partition, end));
         self.pre_subscription_records
@@ -187,7 +200,9 @@ impl Session {
         has_moved
     }
 
-    /// Handles a log truncation at `end` for a session that is catching up. The stored ranges in which its filters have matched are valid only below `end`, so it has to read every record from there on. Those records no longer count as published while the client was offline.
+    /// Handles a log truncation at `end` for a session that is catching up. The stored ranges in
+    /// which its filters have matched are valid only below `end`, so it has to read every record
+    /// from there on. Those records no longer count as published while the client was offline.
     fn truncate_backlog(&mut self, partition: PartitionId, end: i64) {
         let Some(catch_up) = &mut self.catch_up else {
             return;

@@ -19,7 +19,8 @@ use crate::machine::{
     Reply, Request, Resumed, Subscription, partition_value,
 };
 
-/// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
+/// How long a reconnecting client waits for the end offsets of its partitions. It can do without
+/// them.
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When a subscription gets the retained messages.
@@ -44,7 +45,8 @@ pub struct SubscriptionRequest {
     pub retain_handling: RetainHandling,
 }
 
-/// What a session uses of its limits, including the subscriptions that a request has been granted so far.
+/// What a session uses of its limits, including the subscriptions that a request has been granted
+/// so far.
 struct Usage {
     count: usize,
     count_max: usize,
@@ -54,8 +56,9 @@ struct Usage {
 }
 
 impl Session {
-    /// Adds or replaces subscriptions, and returns the outcome of each. Each gets all that is published after this returns,
-    /// and nothing that was acknowledged before it was called. Shared ones then need a save and [`Session::join_shares`].
+    /// Adds or replaces subscriptions, and returns the outcome of each. Each gets all that is
+    /// published after this returns, and nothing that was acknowledged before it was called. Shared
+    /// ones then need a save and [`Session::join_shares`].
     pub async fn subscribe(
         &mut self,
         requests: Vec<SubscriptionRequest>,
@@ -89,7 +92,8 @@ impl Session {
             let mapping = config.mqtt.rule_for(&subscription.filter);
             let outcome = self.check_subscription(&subscription, &config, mapping, &mut usage);
             if outcome.is_ok() {
-                // Creates the topic now, so that the first message does not wait until the fetchers notice a new topic.
+                // Creates the topic now, so that the first message does not wait until the fetchers
+                // notice a new topic.
                 fanout.shard_client.ensure_mapped_topic(mapping).await?;
                 granted.push((subscription, retain_handling));
             }
@@ -170,7 +174,8 @@ impl Session {
         mapping: &MqttMappingRule,
         usage: &mut Usage,
     ) -> Result<()> {
-        // With `drops_denied`, a filter may be wider than the user's permissions, because each message is checked on delivery.
+        // With `drops_denied`, a filter may be wider than the user's permissions, because each
+        // message is checked on delivery.
         let is_filtered_on_delivery = config.mqtt.drops_denied
             && subscription.membership.is_none()
             && self.agent.has_any_mqtt_permission();
@@ -206,7 +211,8 @@ impl Session {
         Ok(())
     }
 
-    /// The partitions, sorted, that can have messages for the unshared ones among these subscriptions.
+    /// The partitions, sorted, that can have messages for the unshared ones among these
+    /// subscriptions.
     fn matching_partitions<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
@@ -219,7 +225,9 @@ impl Session {
         })
     }
 
-    /// Registers a filter of this session with the node's fetchers, which read each partition once for all sessions. Returns the offsets from which they deliver its messages. `end_offsets` has the present ends of `partitions`.
+    /// Registers a filter of this session with the node's fetchers, which read each partition once
+    /// for all sessions. Returns the offsets from which they deliver its messages. `end_offsets`
+    /// has the present ends of `partitions`.
     fn add_to_fanout(
         &mut self,
         subscription_key: u64,
@@ -230,7 +238,8 @@ impl Session {
         let mut matching_partitions = partitions.to_vec();
         matching_partitions.retain(|mapped| names::overlaps_prefix(filter, &mapped.mapping.prefix));
 
-        // If none of the session's subscriptions reads this partition, any cursor there is left over from a removed one, and is outdated.
+        // If none of the session's subscriptions reads this partition, any cursor there is left
+        // over from a removed one, and is outdated.
         for partition in &matching_partitions {
             if !self.can_match_prefix(&partition.mapping.prefix) {
                 self.inbox.remove_cursor(partition.id);
@@ -248,9 +257,11 @@ impl Session {
         )
     }
 
-    /// Queues a subscription for the delivery of its retained messages. If the queue is long, it skips a subscription that is in it already.
+    /// Queues a subscription for the delivery of its retained messages. If the queue is long, it
+    /// skips a subscription that is in it already.
     ///
-    /// From the offsets in `barrier` on, the subscription gets its messages from the partitions instead.
+    /// From the offsets in `barrier` on, the subscription gets its messages from the partitions
+    /// instead.
     fn queue_retained(
         &mut self,
         subscription_key: u64,
@@ -260,7 +271,8 @@ impl Session {
         subscription_count: usize,
     ) {
         let queue = &mut self.catch_up.get_or_insert_default().pending_retained;
-        // A client can repeat a SUBSCRIBE. Searching the queue for a duplicate is slow, so it is searched only once it is long. A long filter takes more memory, so its limit is lower.
+        // A client can repeat a SUBSCRIBE. Searching the queue for a duplicate is slow, so it is
+        // searched only once it is long. A long filter takes more memory, so its limit is lower.
         let unsearched_max = if filter.len() <= 256 {
             2 * subscription_count
         } else {
@@ -286,7 +298,8 @@ impl Session {
         }
     }
 
-    /// Gives the subscription at `index` the options of `new`. It keeps its start offsets and its membership in a shared subscription, so its delivery is not interrupted.
+    /// Gives the subscription at `index` the options of `new`. It keeps its start offsets and its
+    /// membership in a shared subscription, so its delivery is not interrupted.
     fn replace_options(&mut self, index: usize, new: Subscription) {
         let is_large = self.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX;
         let old = &mut self.subscriptions[index].subscription;
@@ -313,8 +326,9 @@ impl Session {
         self.has_unsaved_subscriptions = true;
     }
 
-    /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
-    /// memberships if this node dies. Returns the shared subscriptions that are full, whose subscriptions are removed.
+    /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster
+    /// ends their memberships if this node dies. Returns the shared subscriptions that are full,
+    /// whose subscriptions are removed.
     pub async fn join_shares(&mut self) -> Result<Vec<Arc<str>>> {
         let fanout = self.agent.fanout.clone();
         let mut full_shares = Vec::new();
@@ -423,9 +437,11 @@ impl Session {
         true
     }
 
-    /// Resumes a stored session, and returns its progress. It begins with catch-up reads in all its partitions.
+    /// Resumes a stored session, and returns its progress. It begins with catch-up reads in all its
+    /// partitions.
     ///
-    /// Returns `None`, and changes nothing, if the shard has not scanned one of them yet. The session then has to be claimed again.
+    /// Returns `None`, and changes nothing, if the shard has not scanned one of them yet. The
+    /// session then has to be claimed again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
         let Resumed {
@@ -504,7 +520,8 @@ impl Session {
         Ok(Some(progress))
     }
 
-    /// Restores the stored subscriptions of a resumed session. Each gets a new key, which identifies it on this node. Those below `$SYS` start to receive statistics.
+    /// Restores the stored subscriptions of a resumed session. Each gets a new key, which
+    /// identifies it on this node. Those below `$SYS` start to receive statistics.
     fn restore_subscriptions(&mut self, stored: Vec<Subscription>) {
         let with_key = |subscription| KeyedSubscription {
             subscription_key: self.agent.fanout.next_subscription_key(),
@@ -522,7 +539,8 @@ impl Session {
         self.subscription_index = None;
     }
 
-    /// Empties `stored`, and rebuilds the queue of subscriptions that have not received all their retained messages yet.
+    /// Empties `stored`, and rebuilds the queue of subscriptions that have not received all their
+    /// retained messages yet.
     fn restore_pending_retained(
         &self,
         stored: &mut Vec<PendingRetained>,
@@ -539,7 +557,8 @@ impl Session {
         let restore = |pending: PendingRetained| {
             let subscription_key = *subscription_keys.get(&*pending.filter)?;
             let since = &self.subscription(subscription_key)?.since;
-            // Retained messages from these offsets on arrive through the normal delivery from the log, so they must not be sent twice.
+            // Retained messages from these offsets on arrive through the normal delivery from the
+            // log, so they must not be sent twice.
             let barrier = cursors
                 .iter()
                 .map(|(&id, &cursor)| (id, partition_value(since, id).unwrap_or(0).max(cursor)))

@@ -20,7 +20,8 @@ pub(crate) struct Actor {
     pub running: Option<Box<RunningWork>>,
     /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
-    /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
+    /// The principal whose call has created the actor, if it had nothing stored then. The actor
+    /// counts against that user's limit.
     pub creator: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
     pub idle_deadline_ms: i64,
@@ -79,7 +80,8 @@ impl Call {
         ENTRY_BYTES + self.message.view().size()
     }
 
-    /// The key under which the call's reply is stored, so that a retry gets the same reply. `None` if the call has no `Nats-Msg-Id` header.
+    /// The key under which the call's reply is stored, so that a retry gets the same reply. `None`
+    /// if the call has no `Nats-Msg-Id` header.
     pub(crate) fn idempotency_key(&self) -> Option<Arc<CallKey>> {
         let id = headers::values(&self.message.headers, headers::MESSAGE_ID)
             .next()
@@ -100,7 +102,8 @@ impl Work {
         }
     }
 
-    /// Builds the NATS message that gives a call or a reminder (a stored timer) to an actor's worker. Its headers carry the actor's id, the epoch of its activation and its stored state.
+    /// Builds the NATS message that gives a call or a reminder (a stored timer) to an actor's
+    /// worker. Its headers carry the actor's id, the epoch of its activation and its stored state.
     pub(crate) fn to_worker_message(
         &self,
         id: &ActorId,

@@ -1,4 +1,5 @@
-//! Memory that the services of a shard and their callers share, so that none of them can take it all.
+//! Memory that the services of a shard and their callers share, so that none of them can take it
+//! all.
 
 use share::UsageByOwner;
 
@@ -33,12 +34,15 @@ impl MemoryUsage {
         self.by_service.usage_of(service)
     }
 
-    /// Whether a call's service and user may take more of the memory `limit`, which all services share.
+    /// Whether a call's service and user may take more of the memory `limit`, which all services
+    /// share.
     ///
-    /// A service may grow until it holds three times what is still free. Alone, it thus gets three quarters of `limit`. A user may take only a part of what the service can still take.
+    /// A service may grow until it holds three times what is still free. Alone, it thus gets three
+    /// quarters of `limit`. A user may take only a part of what the service can still take.
     pub(crate) fn has_capacity(&self, owners: QuotaOwners<'_>, limit: usize) -> bool {
         let service_max = limit.saturating_sub(self.total()).saturating_mul(3);
-        // Each byte that the service takes also lowers `service_max` by three, so it closes the gap by four.
+        // Each byte that the service takes also lowers `service_max` by three, so it closes the gap
+        // by four.
         let service_remaining = service_max
             .saturating_sub(self.service_bytes(owners.service))
             .div_ceil(4);

@@ -33,7 +33,9 @@ pub(crate) fn needs_storage(response_headers: &[u8]) -> bool {
         .any(|name| headers::values(response_headers, name).next().is_some())
 }
 
-/// Applies the headers of a worker's response to the stored actor. `Walser-Set-State` replaces its state, and `Walser-Remind` sets reminders, which are stored timers that will call `subject`. In both, `-` deletes.
+/// Applies the headers of a worker's response to the stored actor. `Walser-Set-State` replaces its
+/// state, and `Walser-Remind` sets reminders, which are stored timers that will call `subject`. In
+/// both, `-` deletes.
 pub(crate) fn apply_response_headers(
     stored: &mut StoredActor,
     response_headers: &[u8],

@@ -1,6 +1,8 @@
 //! The actors of one partition: takes calls, responses and the time.
 //!
-//! Every change takes its actor out of the table, and [`ActorShard::advance_actor`] puts it back. That starts its next work, and sets its timer. An actor without work, activation and reminder has no entry.
+//! Every change takes its actor out of the table, and [`ActorShard::advance_actor`] puts it back.
+//! That starts its next work, and sets its timer. An actor without work, activation and reminder
+//! has no entry.
 
 mod scheduling;
 
@@ -98,7 +100,8 @@ impl ActorShard {
         reminders.map(|reminder| (&*reminder.name, reminder.due_ms))
     }
 
-    /// Lists each reminder (a stored timer of an actor) as its service, its due time, and whether a worker is running it.
+    /// Lists each reminder (a stored timer of an actor) as its service, its due time, and whether a
+    /// worker is running it.
     pub fn reminders(&self) -> impl Iterator<Item = (&str, i64, bool)> {
         self.store.states.iter().flat_map(move |(id, stored)| {
             let running = || self.actors.get(id)?.running.as_ref();
@@ -116,7 +119,8 @@ impl ActorShard {
         self.store.state_bytes.total() + self.store.reply_bytes.total()
     }
 
-    /// Lists the actors of a service that are active on a worker: each with its key, that worker, and the number of its calls that wait or run.
+    /// Lists the actors of a service that are active on a worker: each with its key, that worker,
+    /// and the number of its calls that wait or run.
     pub fn live_actors<'a>(
         &'a self,
         service: &'a str,
@@ -133,7 +137,9 @@ impl ActorShard {
             })
     }
 
-    /// In how many milliseconds [`ActorShard::tick`] has something to do: schedule the replayed reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or if the stored states are unreadable.
+    /// In how many milliseconds [`ActorShard::tick`] has something to do: schedule the replayed
+    /// reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or
+    /// if the stored states are unreadable.
     #[must_use]
     pub fn next_tick_delay_ms(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
         if self.store.is_unreadable {
@@ -152,7 +158,8 @@ impl ActorShard {
         delays.into_iter().flatten().min()
     }
 
-    /// Puts a call into its actor's mailbox, and starts it if the actor is idle. A call that exceeds a limit gets an error reply.
+    /// Puts a call into its actor's mailbox, and starts it if the actor is idle. A call that
+    /// exceeds a limit gets an error reply.
     ///
     /// `turn` has the current time, and collects the messages to send.
     pub fn enqueue_call(&mut self, call: Call, turn: &mut Turn<'_>) {
@@ -182,7 +189,9 @@ impl ActorShard {
         self.advance_actor(id, actor, turn);
     }
 
-    /// Handles a worker's response to a call or a reminder (a stored timer). For a durable actor, it stores the new state, and the reply waits for that commit. Then the actor's next work starts.
+    /// Handles a worker's response to a call or a reminder (a stored timer). For a durable actor,
+    /// it stores the new state, and the reply waits for that commit. Then the actor's next work
+    /// starts.
     ///
     /// A response that is late, repeated or from another connection is dropped.
     pub fn handle_response(
@@ -238,7 +247,8 @@ impl ActorShard {
                 stats.calls += 1;
                 stats.errors += u64::from(has_failed);
 
-                // The pause before the next attempt is as long as the reminder is overdue, so it doubles with each failure.
+                // The pause before the next attempt is as long as the reminder is overdue, so it
+                // doubles with each failure.
                 if self
                     .store
                     .states
@@ -255,7 +265,8 @@ impl ActorShard {
             (work, Err(error)) => self.fail_work(&id, &mut actor, work, error, turn),
         }
 
-        // After a rejected response, the worker's memory is ahead of the stored state, so its activation has to end.
+        // After a rejected response, the worker's memory is ahead of the stored state, so its
+        // activation has to end.
         if must_deactivate {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
@@ -269,9 +280,11 @@ impl ActorShard {
         self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles a call or a reminder (a stored timer) that has not reached its worker. `ticket` identifies that delivery.
+    /// Handles a call or a reminder (a stored timer) that has not reached its worker. `ticket`
+    /// identifies that delivery.
     ///
-    /// The actor is deactivated, and avoids that worker for `RETRY_MS`. A call goes back to the front of the mailbox, up to `ATTEMPTS_MAX` times. A reminder is tried again later.
+    /// The actor is deactivated, and avoids that worker for `RETRY_MS`. A call goes back to the
+    /// front of the mailbox, up to `ATTEMPTS_MAX` times. A reminder is tried again later.
     pub fn handle_undelivered(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.take_finished_work(worker, ticket, turn.now_ms)
         else {
@@ -300,7 +313,9 @@ impl ActorShard {
 
     /// Handles the closed connections, for which `is_gone` returns true.
     ///
-    /// If one was a worker, its actors are deactivated, and the reminders (stored timers) that were queued for it look for another worker. If one was a caller, the actors that exist only for its session end.
+    /// If one was a worker, its actors are deactivated, and the reminders (stored timers) that were
+    /// queued for it look for another worker. If one was a caller, the actors that exist only for
+    /// its session end.
     pub fn handle_disconnects(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
         let has_lost_worker = |actor: &Actor| {
             actor
@@ -331,7 +346,9 @@ impl ActorShard {
         }
     }
 
-    /// Fires the actors' timers that are due: fails calls that have timed out, starts reminders, and deactivates idle actors. Also expires stored replies. The work of one tick is limited, so more may be due afterwards.
+    /// Fires the actors' timers that are due: fails calls that have timed out, starts reminders,
+    /// and deactivates idle actors. Also expires stored replies. The work of one tick is limited,
+    /// so more may be due afterwards.
     pub fn tick(&mut self, turn: &mut Turn<'_>) {
         // The response to a reminder could replace a state that this node has not read.
         if self.store.is_unreadable {
@@ -381,7 +398,9 @@ impl ActorShard {
         self.store.expire_replies(turn.wall_ms, &mut turn.effects);
     }
 
-    /// Deletes all that the actors of a service have stored, by writing tombstones: their states, their reminders (stored timers), and the replies that are kept for retries. Their running calls fail.
+    /// Deletes all that the actors of a service have stored, by writing tombstones: their states,
+    /// their reminders (stored timers), and the replies that are kept for retries. Their running
+    /// calls fail.
     pub fn purge_service(&mut self, service: &str, turn: &mut Turn<'_>) {
         for id in Vec::from_iter(
             self.actors
@@ -417,11 +436,13 @@ impl ActorShard {
         }
     }
 
-    /// Shuts the shard down when its partition moves to another node. Returns the error replies for its callers and the deactivation notices for its workers.
+    /// Shuts the shard down when its partition moves to another node. Returns the error replies for
+    /// its callers and the deactivation notices for its workers.
     pub fn close(&mut self) -> Vec<Effect> {
         let mut effects = Effects::default();
         for (id, mut actor) in std::mem::take(&mut self.actors) {
-            // A running call gets 504, because its outcome is unknown. A waiting one gets 503, because it has not run.
+            // A running call gets 504, because its outcome is unknown. A waiting one gets 503,
+            // because it has not run.
             if let Some(RunningWork {
                 work: Work::Call(queued),
                 ..
@@ -449,7 +470,8 @@ impl ActorShard {
         self.actors.contains_key(id) || self.store.states.contains_key(id)
     }
 
-    /// Checks that a new call's service is declared, and that the limits on mailboxes, actors and message ids allow the call. Returns the options of its service.
+    /// Checks that a new call's service is declared, and that the limits on mailboxes, actors and
+    /// message ids allow the call. Returns the options of its service.
     fn admit_call(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, CallError> {
         let options = turn
             .registry
@@ -512,14 +534,17 @@ impl ActorShard {
         Ok(options)
     }
 
-    /// Removes an actor from the table, or creates it. [`ActorShard::advance_actor`] has to put it back.
+    /// Removes an actor from the table, or creates it. [`ActorShard::advance_actor`] has to put it
+    /// back.
     fn take_actor(&mut self, id: &ActorId) -> (ActorId, Actor) {
         self.actors
             .remove_entry(id)
             .unwrap_or_else(|| (id.clone(), Actor::default()))
     }
 
-    /// Ends the delivery of a call or a reminder (a stored timer) that `ticket` identifies. Removes its actor from the table, and returns the actor with that work. The caller has to put the actor back.
+    /// Ends the delivery of a call or a reminder (a stored timer) that `ticket` identifies. Removes
+    /// its actor from the table, and returns the actor with that work. The caller has to put the
+    /// actor back.
     ///
     /// `None` if the delivery is already over, or if `worker` is not the actor's worker.
     fn take_finished_work(
@@ -541,7 +566,9 @@ impl ActorShard {
         Some((id, actor, running.work))
     }
 
-    /// Stores an actor's new state and reminders from the headers of a worker's response, and the reply if the call has a message id. It writes all or nothing, and fails if a header is malformed or a memory limit is hit.
+    /// Stores an actor's new state and reminders from the headers of a worker's response, and the
+    /// reply if the call has a message id. It writes all or nothing, and fails if a header is
+    /// malformed or a memory limit is hit.
     fn persist_response(
         &mut self,
         id: &ActorId,
@@ -572,7 +599,9 @@ impl ActorShard {
         let growth = stored.size(id).saturating_sub(old_size);
         let bytes_max = turn.limits.stored_bytes;
 
-        // With authentication, one service may take only a share of the memory for states. The memory for the reply was checked when the call began, so replies get a margin here. Only very many large replies at once exceed it.
+        // With authentication, one service may take only a share of the memory for states. The
+        // memory for the reply was checked when the call began, so replies get a margin here. Only
+        // very many large replies at once exceed it.
         let owner = turn.limits.has_authentication.then(|| id.service());
         let is_within_limits = (growth == 0
             || self

@@ -1,6 +1,7 @@
 //! What a shard has stored, and its records. These types are the format (`docs/format/actors.md`).
 //!
-//! Invariant: the bytes are the sizes of all states and of all replies, and `expiries` names every reply at its time.
+//! Invariant: the bytes are the sizes of all states and of all replies, and `expiries` names every
+//! reply at its time.
 
 use deadlines::Deadlines;
 use std::collections::HashMap;
@@ -24,7 +25,8 @@ enum Key {
     Reply(Arc<CallKey>),
 }
 
-/// Identifies a call with a `Nats-Msg-Id`, so that a repetition gets the stored reply. The order of the fields is stored.
+/// Identifies a call with a `Nats-Msg-Id`, so that a repetition gets the stored reply. The order of
+/// the fields is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CallKey {
     pub actor: ActorId,
@@ -107,9 +109,11 @@ impl Reply {
 }
 
 impl ActorStore {
-    /// Applies a record of the actors' compacted topic: an actor's state, or a reply that is kept for retries of a call.
+    /// Applies a record of the actors' compacted topic: an actor's state, or a reply that is kept
+    /// for retries of a call.
     ///
-    /// A record that cannot be decoded marks the whole store as unreadable, because serving without it could lose a state.
+    /// A record that cannot be decoded marks the whole store as unreadable, because serving without
+    /// it could lose a state.
     pub(crate) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         /// Returns `None` if the value is malformed, and `Some(None)` for a tombstone.
         fn decode_value<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
@@ -129,7 +133,8 @@ impl ActorStore {
         self.is_unreadable |= applied.is_none();
     }
 
-    /// Sets an actor's state and reminders, and queues the record if they have changed. An empty entry becomes a tombstone.
+    /// Sets an actor's state and reminders, and queues the record if they have changed. An empty
+    /// entry becomes a tombstone.
     pub(crate) fn write_state(&mut self, id: &ActorId, stored: StoredActor, effects: &mut Effects) {
         let stored = Some(stored).filter(|stored| *stored != StoredActor::default());
         if self.states.get(id) != stored.as_ref() {
@@ -140,7 +145,8 @@ impl ActorStore {
         }
     }
 
-    /// Stores the reply that retries of a call will get, or deletes it with `None`. Adds the record for the log to `effects`.
+    /// Stores the reply that retries of a call will get, or deletes it with `None`. Adds the record
+    /// for the log to `effects`.
     pub(crate) fn write_reply(
         &mut self,
         call_key: Arc<CallKey>,
@@ -179,9 +185,11 @@ impl ActorStore {
         }
     }
 
-    /// Replaces or removes the reply that is stored for retries of a call, and updates the memory usage and the expiry times.
+    /// Replaces or removes the reply that is stored for retries of a call, and updates the memory
+    /// usage and the expiry times.
     fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
-        // The time is rounded up to a whole second, so that many replies expire together, in one write.
+        // The time is rounded up to a whole second, so that many replies expire together, in one
+        // write.
         let expiry = |reply: &Reply| {
             (reply.at_ms / 1_000 + 1)
                 .saturating_mul(1_000)

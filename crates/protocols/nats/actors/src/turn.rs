@@ -14,7 +14,9 @@ use crate::quotas::QuotaOwners;
 pub struct ActorId(Arc<str>);
 
 impl ActorId {
-    /// The actor that a call to `subject` reaches, in the service with this subject `pattern`. A service has one actor for each key in the subject, one in all, or one for each calling connection. `None` if the key is too long.
+    /// The actor that a call to `subject` reaches, in the service with this subject `pattern`. A
+    /// service has one actor for each key in the subject, one in all, or one for each calling
+    /// connection. `None` if the key is too long.
     #[must_use]
     pub fn for_call(pattern: &str, per: Per, subject: &str, caller: Peer) -> Option<ActorId> {
         let text = match per {
@@ -70,7 +72,9 @@ impl Call {
         }
     }
 
-    /// Builds the error reply to this call. `None` if the call has no reply subject, or if its headers show that the caller should get no reply for this error (see [`headers::failure_block`]).
+    /// Builds the error reply to this call. `None` if the call has no reply subject, or if its
+    /// headers show that the caller should get no reply for this error (see
+    /// [`headers::failure_block`]).
     #[must_use]
     pub fn error_reply(&self, code: u16, text: &str) -> Option<OwnedMessage> {
         let OwnedMessage { reply, headers, .. } = &self.message;
@@ -92,7 +96,8 @@ impl Call {
 pub struct Ticket {
     /// The leader epoch of the shard.
     pub leader_epoch: i32,
-    /// It rises within a leader epoch. It follows the clock, because a shard can be replayed within one.
+    /// It rises within a leader epoch. It follows the clock, because a shard can be replayed within
+    /// one.
     pub sequence: i64,
 }
 
@@ -120,7 +125,8 @@ pub trait ServiceRegistry {
     /// The options of a service. `None` if it is not declared with actors.
     fn service_options(&self, pattern: &str) -> Option<Keyed>;
 
-    /// Chooses a worker for a subject: `current` if that still serves it, and `avoided` only if no other one does.
+    /// Chooses a worker for a subject: `current` if that still serves it, and `avoided` only if no
+    /// other one does.
     fn choose_worker(
         &self,
         subject: &str,
@@ -139,7 +145,8 @@ pub struct Limits {
     pub actors: usize,
     /// The memory of states and reminders. Stored replies may take as much again.
     pub stored_bytes: usize,
-    /// Whether the broker requires authentication. If so, no service may take all of `stored_bytes`.
+    /// Whether the broker requires authentication. If so, no service may take all of
+    /// `stored_bytes`.
     pub has_authentication: bool,
 }
 
@@ -183,8 +190,9 @@ pub(crate) enum Dispatch {
 /// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// A call for a worker. The driver adds a reply subject that leads to [`crate::ActorShard::handle_response`] with the ticket. If
-    /// the worker has no subscription for it, the driver calls [`crate::ActorShard::handle_undelivered`].
+    /// A call for a worker. The driver adds a reply subject that leads to
+    /// [`crate::ActorShard::handle_response`] with the ticket. If the worker has no subscription
+    /// for it, the driver calls [`crate::ActorShard::handle_undelivered`].
     Call(Peer, Ticket, OwnedMessage),
     /// A notice for a worker, if it subscribes to it.
     Notice(Peer, OwnedMessage),

@@ -1,6 +1,8 @@
 //! Limits the reminders that one worker has in flight.
 //!
-//! A worker that takes one call after the other would let a backlog of reminders time out in its connection, again and again. So each worker has a window. It grows with responses that come early or no later than with a smaller window. It halves with one that comes late or not at all.
+//! A worker that takes one call after the other would let a backlog of reminders time out in its
+//! connection, again and again. So each worker has a window. It grows with responses that come
+//! early or no later than with a smaller window. It halves with one that comes late or not at all.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -20,13 +22,16 @@ struct Window {
     running: usize,
     /// The quickest response.
     fastest_ms: u64,
-    /// The actor and the name of each reminder that has found no free slot, in the order of their arrival. It may be gone by now.
+    /// The actor and the name of each reminder that has found no free slot, in the order of their
+    /// arrival. It may be gone by now.
     queue: VecDeque<(ActorId, String)>,
     queued: HashSet<(ActorId, String)>,
 }
 
 impl ReminderWindows {
-    /// Counts an actor's reminder (a stored timer) as running and returns true if the worker's concurrency window has a free slot. Otherwise it queues the reminder once, and returns false.
+    /// Counts an actor's reminder (a stored timer) as running and returns true if the worker's
+    /// concurrency window has a free slot. Otherwise it queues the reminder once, and returns
+    /// false.
     pub(crate) fn try_start(&mut self, worker: Peer, id: &ActorId, reminder: &Reminder) -> bool {
         let new_window = || Window {
             size: WINDOW_FIRST,
@@ -49,9 +54,12 @@ impl ReminderWindows {
         has_free_slot
     }
 
-    /// Records that a reminder (an actor's stored timer) has ended at `worker`, and adapts the window: the number of reminders that the worker may run at once.
+    /// Records that a reminder (an actor's stored timer) has ended at `worker`, and adapts the
+    /// window: the number of reminders that the worker may run at once.
     ///
-    /// A response that took more than half of `timeout_ms` halves the window. A fast one widens it by one if reminders are waiting. Fast means below a quarter of the timeout, or at most 25% slower than the worker's best.
+    /// A response that took more than half of `timeout_ms` halves the window. A fast one widens it
+    /// by one if reminders are waiting. Fast means below a quarter of the timeout, or at most 25%
+    /// slower than the worker's best.
     pub(crate) fn record_completion(&mut self, worker: Peer, elapsed_ms: u64, timeout_ms: u64) {
         let Some(window) = self.0.get_mut(&worker) else {
             return;
@@ -99,7 +107,8 @@ mod tests {
 
     use super::*;
 
-    /// The most reminders under way at a worker that needs so long for its nth of them, with a timeout of a second.
+    /// The most reminders under way at a worker that needs so long for its nth of them, with a
+    /// timeout of a second.
     fn widest(used_ms: impl Fn(u64) -> u64) -> u64 {
         let mut windows = ReminderWindows::default();
         let worker = Peer { node: 1, id: 1 };

@@ -62,7 +62,9 @@ pub struct Endpoint {
 }
 
 impl NatsAgent {
-    /// Broadcasts `$SRV.STATS`, the discovery request of NATS's services API, and returns the instances that respond within `INSTANCES_WAIT`, sorted by name. Oversized or malformed responses are skipped.
+    /// Broadcasts `$SRV.STATS`, the discovery request of NATS's services API, and returns the
+    /// instances that respond within `INSTANCES_WAIT`, sorted by name. Oversized or malformed
+    /// responses are skipped.
     pub async fn service_instances(&self) -> Result<Vec<Instance>> {
         self.require_cluster_permission(broker::access::Action::Describe)?;
         let (mut inbox, reply) = self.new_inbox().await?;

@@ -39,7 +39,8 @@ pub enum NatsRequest {
 impl AdminRequest for NatsRequest {
     const NAME: &'static str = "live";
 
-    /// Runs a request of the command line with the caller's permissions, and returns its result as JSON.
+    /// Runs a request of the command line with the caller's permissions, and returns its result as
+    /// JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = NatsAgent::new(agent);
         match self {

@@ -1,4 +1,5 @@
-//! Services: their declarations, instances and actors, a call as a POST, and a subscription as Server-Sent Events.
+//! Services: their declarations, instances and actors, a call as a POST, and a subscription as
+//! Server-Sent Events.
 
 use crate::agent::NatsAgent;
 use broker::access::Action;
@@ -273,7 +274,8 @@ async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
     }))
 }
 
-/// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes the message's id.
+/// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes
+/// the message's id.
 async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Result<Response> {
     let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|ms| (1..=WAIT_MS_MAX).contains(ms));
     let reply_timeout = Duration::from_millis(
@@ -307,8 +309,8 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
     }
 }
 
-/// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but 401, 503 and 504 become 502, because
-/// they would look like the broker's own.
+/// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but
+/// 401, 503 and 504 become 502, because they would look like the broker's own.
 fn to_http_response(
     Reply {
         headers: reply_headers,
@@ -341,7 +343,8 @@ fn to_http_response(
             // A worker must not serve a page under the console's origin.
             let is_media = |content_type: &&str| {
                 ["image/", "audio/", "video/"].iter().any(|kind| content_type.starts_with(kind))
-                    // These characters would let through a type that can run scripts, such as `image/svg+xml`, or a list of types.
+                    // These characters would let through a type that can run scripts, such as
+                    // `image/svg+xml`, or a list of types.
                     && !content_type.contains(['+', ','])
             };
             headers::get(&reply_headers, "Content-Type")
@@ -359,7 +362,8 @@ fn to_http_response(
     response
 }
 
-/// Streams the messages that match a filter as server-sent events. The stream ends with the first failure.
+/// Streams the messages that match a filter as server-sent events. The stream ends with the first
+/// failure.
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
     let state = (
         acquire_stream_permit(&call)?,
@@ -390,7 +394,8 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
     )))
 }
 
-/// Converts a NATS message to the JSON of a server-sent event. A payload that is not UTF-8 is in `payload_base64`.
+/// Converts a NATS message to the JSON of a server-sent event. A payload that is not UTF-8 is in
+/// `payload_base64`.
 fn to_event_json(message: &OwnedMessage) -> Value {
     let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let header_map: Map<String, Value> = headers::entries(&message.headers)

@@ -1,6 +1,7 @@
 //! From an accepted socket to a connection: `INFO`, TLS or WebSocket, `CONNECT` and authentication.
 //!
-//! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own listener.
+//! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own
+//! listener.
 
 use std::future::poll_fn;
 use std::io;
@@ -50,7 +51,8 @@ pub struct Server {
 type TransportAuth = (ConnectionInfo, Option<Caller>);
 
 impl Server {
-    /// Creates the NATS server, which does not listen yet. Its connections are limited by `nats.max.connections` and by `open_files_max`, the limit of the process.
+    /// Creates the NATS server, which does not listen yet. Its connections are limited by
+    /// `nats.max.connections` and by `open_files_max`, the limit of the process.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
         let id = random_text(gateway.env());
@@ -122,7 +124,8 @@ impl Server {
     }
 }
 
-/// Sends `INFO` to a new NATS client, reads its `CONNECT` and authenticates it. Returns the future that serves the connection, or one that tells the client why it is rejected.
+/// Sends `INFO` to a new NATS client, reads its `CONNECT` and authenticates it. Returns the future
+/// that serves the connection, or one that tells the client why it is rejected.
 async fn handshake(
     listener_info: Arc<ListenerInfo>,
     stream: Stream,
@@ -131,7 +134,8 @@ async fn handshake(
 ) -> io::Result<HandshakeOutcome> {
     let gateway = &listener_info.gateway;
     let address = peer.ip().to_canonical();
-    // A node that cannot serve just closes the socket, because an `-ERR` would make clients give the whole cluster up.
+    // A node that cannot serve just closes the socket, because an `-ERR` would make clients give
+    // the whole cluster up.
     if let Some(unavailable_reason) = gateway.unavailable_reason() {
         return Err(io::Error::other(unavailable_reason));
     }
@@ -198,7 +202,8 @@ async fn handshake(
         payload_max: config.nats.payload_bytes_max,
     };
 
-    // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be forged.
+    // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be
+    // forged.
     if listener_info.has_tls
         || info != listener_info.info_line(address, options.payload_max, Admission::Admitted)
     {
@@ -211,7 +216,9 @@ async fn handshake(
     Ok((Box::pin(connection.run()), Some(caller)))
 }
 
-/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the handshake on WebSocket. Also returns how the client has connected, and the user of its client certificate.
+/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the
+/// handshake on WebSocket. Also returns how the client has connected, and the user of its client
+/// certificate.
 async fn set_up_transport(
     listener_info: &ListenerInfo,
     mut stream: Stream,
@@ -239,7 +246,8 @@ async fn set_up_transport(
     let origins = listener_info.gateway.config().http().allowed_origins;
     let options = websocket::HandshakeOptions {
         subprotocols: &[],
-        // Without authentication, any web page could connect through a visitor's browser, so its origin is checked.
+        // Without authentication, any web page could connect through a visitor's browser, so its
+        // origin is checked.
         origins: auth.is_auth_disabled().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
         is_text: false,
@@ -251,8 +259,9 @@ async fn set_up_transport(
     Ok((stream, (connection_info, certificate_user)))
 }
 
-/// Reads the options of the `CONNECT` in the first line, which stays in the input. As in nats-server, a client that begins without one
-/// gets the defaults. The inner error is the text for `-ERR`.
+/// Reads the options of the `CONNECT` in the first line, which stays in the input. As in
+/// nats-server, a client that begins without one gets the defaults. The inner error is the text for
+/// `-ERR`.
 async fn read_connect(
     stream: &mut Stream,
     input: &mut InputBuffer,
@@ -271,7 +280,8 @@ async fn read_connect(
     }
 }
 
-/// Authenticates a NATS client by its token, password or certificate, and checks its options and its user's connection limit. An error is the text for `-ERR`.
+/// Authenticates a NATS client by its token, password or certificate, and checks its options and
+/// its user's connection limit. An error is the text for `-ERR`.
 async fn authenticate(
     listener_info: &ListenerInfo,
     transport_auth: TransportAuth,

@@ -47,8 +47,8 @@ pub(crate) enum Admission {
 }
 
 impl ListenerInfo {
-    /// Builds a complete `INFO` line, because clients forget what a later one leaves out. Only an admitted client gets the addresses of
-    /// other nodes.
+    /// Builds a complete `INFO` line, because clients forget what a later one leaves out. Only an
+    /// admitted client gets the addresses of other nodes.
     pub(crate) fn info_line(
         &self,
         client_ip: IpAddr,

@@ -1,4 +1,5 @@
-//! What a connection has to send. Publishers write to it, and the connection's task takes it all at once.
+//! What a connection has to send. Publishers write to it, and the connection's task takes it all at
+//! once.
 //!
 //! So the lock is held for a copy into memory, and never for a write to the socket.
 
@@ -52,7 +53,9 @@ impl SendQueue {
         self.append(&mut self.state.lock(), write);
     }
 
-    /// Appends to a connection's unsent bytes with `write`, and returns how full the queue is. If the queue is over its limit, it discards everything instead, and the connection will be closed as a slow consumer.
+    /// Appends to a connection's unsent bytes with `write`, and returns how full the queue is. If
+    /// the queue is over its limit, it discards everything instead, and the connection will be
+    /// closed as a slow consumer.
     fn append(
         &self,
         queued: &mut SendQueueState,
@@ -70,7 +73,9 @@ impl SendQueue {
 }
 
 impl MessageSink for SendQueue {
-    /// Encodes a message for the subscription `sid` into the connection's queue. A large payload is shared between subscribers, and not copied. The connection's task is woken at the end of the batch.
+    /// Encodes a message for the subscription `sid` into the connection's queue. A large payload is
+    /// shared between subscribers, and not copied. The connection's task is woken at the end of the
+    /// batch.
     fn deliver(
         &self,
         sid: &[u8],

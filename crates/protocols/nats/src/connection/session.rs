@@ -1,7 +1,8 @@
 //! Carries out the operations of a connection, in their order.
 //!
-//! An operation that has to wait holds up those after it, so a `PONG` follows all that came before its `PING`. An error that
-//! clients do not know ends them for good, so only nats-server's texts are used.
+//! An operation that has to wait holds up those after it, so a `PONG` follows all that came before
+//! its `PING`. An error that clients do not know ends them for good, so only nats-server's texts
+//! are used.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -74,7 +75,9 @@ impl Session {
             .write(|output| output.tail().extend_from_slice(line));
     }
 
-    /// Polls the pause, a future that has to finish before the connection's next operation. Returns whether it still lasts. Once it is over, this sends the `PONG` for a `PING` that has waited for it.
+    /// Polls the pause, a future that has to finish before the connection's next operation. Returns
+    /// whether it still lasts. Once it is over, this sends the `PONG` for a `PING` that has waited
+    /// for it.
     pub(crate) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         self.pause
             .take_if(|pause| pause.as_mut().poll(context).is_ready());
@@ -91,7 +94,8 @@ impl Session {
 
     /// Wakes the subscribers of what the client has just published.
     ///
-    /// If they cannot keep up, the connection gets a pause: a future that it awaits before its next operation. If it has one already, the two run one after the other.
+    /// If they cannot keep up, the connection gets a pause: a future that it awaits before its next
+    /// operation. If it has one already, the two run one after the other.
     pub(crate) fn end_batch(&mut self) {
         self.pause = match (self.pause.take(), self.client.end_batch()) {
             (Some(first), Some(second)) => Some(Box::pin(async {
@@ -102,7 +106,8 @@ impl Session {
         };
     }
 
-    /// Parses and executes the NATS operations at the start of `bytes`, until one is incomplete or has to wait. Returns how many bytes were consumed, and why it has stopped.
+    /// Parses and executes the NATS operations at the start of `bytes`, until one is incomplete or
+    /// has to wait. Returns how many bytes were consumed, and why it has stopped.
     pub(crate) fn execute_operations(
         &mut self,
         bytes: &[u8],
@@ -146,7 +151,8 @@ impl Session {
 
     /// Executes one NATS operation of the client. An error closes the connection.
     fn execute(&mut self, op: NatsOp<'_>) -> Result<(), CloseReason> {
-        // A verbose client gets `+OK` for these at once. For a subscription, it gets one only on success.
+        // A verbose client gets `+OK` for these at once. For a subscription, it gets one only on
+        // success.
         if matches!(
             op,
             NatsOp::Connect(_) | NatsOp::Publish(_) | NatsOp::Unsubscribe(..)
@@ -178,7 +184,8 @@ impl Session {
         Ok(())
     }
 
-    /// Publishes a message, and reports a rejection with `-ERR`. Only a pedantic client is told of an invalid subject.
+    /// Publishes a message, and reports a rejection with `-ERR`. Only a pedantic client is told of
+    /// an invalid subject.
     fn publish(&mut self, message: Message<'_>) {
         let Message { subject, reply, .. } = message;
         match self.client.publish(message) {
@@ -196,7 +203,8 @@ impl Session {
         }
     }
 
-    /// Adds the subscription `sid`, in the queue group `queue` if there is one, or reports the rejection with `-ERR`.
+    /// Adds the subscription `sid`, in the queue group `queue` if there is one, or reports the
+    /// rejection with `-ERR`.
     fn subscribe(&mut self, sid: &[u8], filter: &str, queue: Option<&str>) {
         match self.client.subscribe(sid, filter, queue) {
             Ok(pause) => {

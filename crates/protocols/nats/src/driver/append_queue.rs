@@ -1,8 +1,10 @@
 //! Appends the stored events of one connection in their order, and confirms them.
 //!
-//! One batch of events is in flight at a time. What arrives meanwhile shares the next, with one record batch for each partition.
+//! One batch of events is in flight at a time. What arrives meanwhile shares the next, with one
+//! record batch for each partition.
 //!
-//! Events that were waiting when the cluster fenced this node are not stored. Their connection then ends, with all it has sent.
+//! Events that were waiting when the cluster fenced this node are not stored. Their connection then
+//! ends, with all it has sent.
 
 use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, VecDeque};
@@ -40,7 +42,8 @@ struct State {
     /// The size of the waiting events and of those in flight. A task runs while this is not zero.
     bytes: usize,
     memory: ResponseAccount,
-    /// Set once the cluster has fenced this node during a flow, an ordered sequence of writes. All later events use that flow too, and so fail.
+    /// Set once the cluster has fenced this node during a flow, an ordered sequence of writes. All
+    /// later events use that flow too, and so fail.
     fenced_flow: Option<WriteFlow>,
 }
 
@@ -56,7 +59,9 @@ impl PendingEvent {
         EVENT_OVERHEAD_BYTES + self.message.view().size()
     }
 
-    /// Rejects a message with one of JetStream's `Nats-Expected-*` headers, which make a publish conditional. The broker does not check such conditions, and the client would believe that they hold.
+    /// Rejects a message with one of JetStream's `Nats-Expected-*` headers, which make a publish
+    /// conditional. The broker does not check such conditions, and the client would believe that
+    /// they hold.
     ///
     /// The exception is `Nats-Expected-Stream` with the name of the topic that stores the message.
     fn check_conditions(&self) -> Result<()> {
@@ -102,7 +107,8 @@ impl AppendQueue {
         }
     }
 
-    /// Queues a message that the connection may publish, and starts the task that appends the queue if none runs.
+    /// Queues a message that the connection may publish, and starts the task that appends the queue
+    /// if none runs.
     pub(crate) fn push(self: &Arc<AppendQueue>, event: PendingEvent) {
         let mut state = self.state.lock();
         if state.bytes == 0 {
@@ -122,7 +128,8 @@ impl AppendQueue {
         self.state.lock().bytes
     }
 
-    /// Waits until the queue has at most `bytes`. It never returns if the connection has to close. Only one task may wait at a time.
+    /// Waits until the queue has at most `bytes`. It never returns if the connection has to close.
+    /// Only one task may wait at a time.
     pub(crate) async fn wait_until_at_most(self: Arc<AppendQueue>, bytes: usize) {
         let must_wait = |state: &State| state.bytes > bytes || state.fenced_flow.is_some();
         while must_wait(&self.state.lock()) {
@@ -134,7 +141,9 @@ impl AppendQueue {
         &self.agent.router
     }
 
-    /// Appends a connection's queued messages batch by batch, until none is left. `flow` keeps the writes in order, and fails them once the cluster has fenced this node. Then the connection is closed.
+    /// Appends a connection's queued messages batch by batch, until none is left. `flow` keeps the
+    /// writes in order, and fails them once the cluster has fenced this node. Then the connection
+    /// is closed.
     async fn run(self: Arc<AppendQueue>, flow: WriteFlow) {
         loop {
             let events = self.take_next_batch();
@@ -157,9 +166,11 @@ impl AppendQueue {
         }
     }
 
-    /// Takes the next queued messages that can be stored together: those of one topic, up to `PACKED_BYTES_MAX`.
+    /// Takes the next queued messages that can be stored together: those of one topic, up to
+    /// `PACKED_BYTES_MAX`.
     ///
-    /// A message with an id goes alone, because the id becomes the producer id of its batch, for deduplication.
+    /// A message with an id goes alone, because the id becomes the producer id of its batch, for
+    /// deduplication.
     fn take_next_batch(&self) -> Vec<PendingEvent> {
         let mut state = self.state.lock();
         let mut events = Vec::<PendingEvent>::new();
@@ -180,7 +191,8 @@ impl AppendQueue {
         events
     }
 
-    /// Appends messages of one topic to the partitions that their subjects hash to, and replies to each. `flow` keeps the connection's writes in order.
+    /// Appends messages of one topic to the partitions that their subjects hash to, and replies to
+    /// each. `flow` keeps the connection's writes in order.
     async fn store_batch(&self, flow: &WriteFlow, batch: &[PendingEvent]) {
         let Some(first) = batch.first() else { return };
         let topic = match self.agent.gateway().topic(&first.topic) {
@@ -206,7 +218,8 @@ impl AppendQueue {
         join_all(Vec::from_iter(partitions.into_iter().map(store_partition))).await;
     }
 
-    /// Appends messages to one partition, and replies to each. If the batch is rejected as invalid or too large, it tries them one by one. `flow` keeps the connection's writes in order.
+    /// Appends messages to one partition, and replies to each. If the batch is rejected as invalid
+    /// or too large, it tries them one by one. `flow` keeps the connection's writes in order.
     async fn store_in_partition(
         &self,
         flow: &WriteFlow,
@@ -230,7 +243,8 @@ impl AppendQueue {
         }
     }
 
-    /// Appends messages to a partition as one batch, and returns the first offset. A message with a `Nats-Msg-Id` is written idempotently. `flow` keeps the connection's writes in order.
+    /// Appends messages to a partition as one batch, and returns the first offset. A message with a
+    /// `Nats-Msg-Id` is written idempotently. `flow` keeps the connection's writes in order.
     async fn append(
         &self,
         flow: &WriteFlow,
@@ -246,7 +260,8 @@ impl AppendQueue {
 
         let batch = batch.build().map_err(|error| Kind::TooLarge.error(error))?;
         let appended = match events.first().and_then(|event| event.message_id()) {
-            // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records have another content.
+            // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records
+            // have another content.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
                 let write = |deadlines| {
@@ -268,7 +283,8 @@ impl AppendQueue {
         Ok(appended?.offset)
     }
 
-    /// Counts the outcome of an append, and sends each message with a reply subject an acknowledgement or an error in JetStream's format. `outcome` has the first offset.
+    /// Counts the outcome of an append, and sends each message with a reply subject an
+    /// acknowledgement or an error in JetStream's format. `outcome` has the first offset.
     fn acknowledge(&self, events: &[&PendingEvent], partition: i32, outcome: &Result<i64>) {
         let mut batch = DeliveryBatch::default();
         let count = events.len() as u64;

@@ -1,6 +1,8 @@
-//! Carries the calls of actors: from the caller to the leader of their shard, from there to a worker, and the response back.
+//! Carries the calls of actors: from the caller to the leader of their shard, from there to a
+//! worker, and the response back.
 //!
-//! The reply subject that a worker sees names the leader's node, the shard and the ticket. So a response finds its way without state at the worker's node, which adds the worker's identity.
+//! The reply subject that a worker sees names the leader's node, the shard and the ticket. So a
+//! response finds its way without state at the worker's node, which adds the worker's identity.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +26,8 @@ use crate::metrics::DropReason;
 pub(crate) const TICK: &str = "tick";
 
 impl ServiceRegistry for SubjectRouter {
-    /// The options of the service with this subject pattern. `None` unless it is declared as a service of actors.
+    /// The options of the service with this subject pattern. `None` unless it is declared as a
+    /// service of actors.
     fn service_options(&self, pattern: &str) -> Option<Keyed> {
         if let Mode::Keyed(options) = self.table.read().services.get(pattern)? {
             Some(*options)
@@ -33,7 +36,9 @@ impl ServiceRegistry for SubjectRouter {
         }
     }
 
-    /// Chooses the worker, a member of a queue group, for an actor's call: `current` if it can still serve the subject, and otherwise any other. It takes `avoided`, or a worker that keeps timing out, only if there is no other.
+    /// Chooses the worker, a member of a queue group, for an actor's call: `current` if it can
+    /// still serve the subject, and otherwise any other. It takes `avoided`, or a worker that keeps
+    /// timing out, only if there is no other.
     fn choose_worker(
         &self,
         subject: &str,
@@ -83,7 +88,8 @@ impl SubjectRouter {
         &self.actor_shards
     }
 
-    /// Runs the timers of the actor shards that this node leads, and sends their messages once their records are committed.
+    /// Runs the timers of the actor shards that this node leads, and sends their messages once
+    /// their records are committed.
     pub(crate) async fn serve_actors(self: Arc<SubjectRouter>) {
         let run_job = |shard_index, job| match job {
             ShardJob::Tick => {
@@ -108,9 +114,11 @@ impl SubjectRouter {
         )
     }
 
-    /// Routes an actor call of a local connection to the node that leads the actor's shard (its partition of `__actors`). Replies with an error if that is not possible.
+    /// Routes an actor call of a local connection to the node that leads the actor's shard (its
+    /// partition of `__actors`). Replies with an error if that is not possible.
     pub(crate) fn route_call(&self, call: Call, batch: &mut DeliveryBatch) {
-        // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
+        // A node that wakes from a freeze must not forward calls, because their caller may have
+        // made newer ones elsewhere.
         let is_in_cluster =
             !self.node().is_cut_off_from_quorum() && self.node().image().is_alive(self.node().id);
         let shard_index = if is_in_cluster {
@@ -122,14 +130,16 @@ impl SubjectRouter {
             Some((shard_index, node)) if node == self.node_id => {
                 self.enqueue_local_call(shard_index, call, batch);
             }
-            // The match guard sends the call to the other node. If the link is overloaded, the call is rejected below.
+            // The match guard sends the call to the other node. If the link is overloaded, the call
+            // is rejected below.
             Some((shard_index, node))
                 if self.send_data(node, &Signal::ActorCall(shard_index, call.clone()), batch) => {}
             _ => self.reject_call(&call, batch),
         }
     }
 
-    /// Passes a call to an actor shard that this node leads, or rejects it if that shard is not ready.
+    /// Passes a call to an actor shard that this node leads, or rejects it if that shard is not
+    /// ready.
     pub(crate) fn enqueue_local_call(
         &self,
         shard_index: i32,
@@ -163,7 +173,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Routes a local worker's response to an actor call or timer tick to the node that its subject names. A malformed subject, or one with an unknown node, is dropped.
+    /// Routes a local worker's response to an actor call or timer tick to the node that its subject
+    /// names. A malformed subject, or one with an unknown node, is dropped.
     pub(crate) fn route_worker_response(
         &self,
         connection_id: u64,
@@ -186,7 +197,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Passes a worker's response to whatever on this node has called the worker: an actor shard, or the timer of a periodic service. `subject` is the reply subject of that call, and says which.
+    /// Passes a worker's response to whatever on this node has called the worker: an actor shard,
+    /// or the timer of a periodic service. `subject` is the reply subject of that call, and says
+    /// which.
     ///
     /// A `response` of `None` means that the worker has not received the call.
     pub(crate) fn handle_worker_response(
@@ -216,7 +229,9 @@ impl SubjectRouter {
         self.update_shard(shard_index, change, batch);
     }
 
-    /// Tells this node's actor shards that the connections for which `is_gone` is true have closed, here or at other nodes. Also fails the periodic calls (ticks) that those connections were running as workers, and forgets their timeouts.
+    /// Tells this node's actor shards that the connections for which `is_gone` is true have closed,
+    /// here or at other nodes. Also fails the periodic calls (ticks) that those connections were
+    /// running as workers, and forgets their timeouts.
     pub(crate) fn handle_disconnects(&self, is_gone: impl Fn(Peer) -> bool) {
         self.pending_ticks
             .lock()
@@ -231,7 +246,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Runs `change` on an actor shard that this node leads, and sends the resulting messages that need no commit. Returns false if the shard is not ready at this node.
+    /// Runs `change` on an actor shard that this node leads, and sends the resulting messages that
+    /// need no commit. Returns false if the shard is not ready at this node.
     pub(crate) fn update_shard(
         &self,
         shard_index: i32,
@@ -244,7 +260,8 @@ impl SubjectRouter {
             .is_some()
     }
 
-    /// Sends the replies, activation notices and calls that an actor shard has produced. A call that cannot be sent goes back to the shard, which may cause further effects.
+    /// Sends the replies, activation notices and calls that an actor shard has produced. A call
+    /// that cannot be sent goes back to the shard, which may cause further effects.
     fn send_effects(&self, shard_index: i32, effects: Vec<Effect>, batch: &mut DeliveryBatch) {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
@@ -280,7 +297,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends an actor call or a timer tick to a worker on any node. Returns false if the worker certainly does not get it.
+    /// Sends an actor call or a timer tick to a worker on any node. Returns false if the worker
+    /// certainly does not get it.
     pub(crate) fn send_to_worker(
         &self,
         Peer { node, id }: Peer,
@@ -294,7 +312,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Delivers a service's call to a worker: a local connection that subscribes to the subject in a queue group. Returns whether it has such a subscription.
+    /// Delivers a service's call to a worker: a local connection that subscribes to the subject in
+    /// a queue group. Returns whether it has such a subscription.
     ///
     /// A filter that begins with a wildcard does not make a connection a worker.
     pub(crate) fn deliver_to_local_worker(
@@ -317,7 +336,8 @@ impl SubjectRouter {
         self.deliver_to_connection(table, connection_id, message, is_worker_subscription, batch)
     }
 
-    /// Delivers the notice that an actor was activated or deactivated to all matching subscriptions of a local connection.
+    /// Delivers the notice that an actor was activated or deactivated to all matching subscriptions
+    /// of a local connection.
     pub(crate) fn deliver_local_notice(
         &self,
         connection_id: u64,
@@ -337,7 +357,8 @@ impl SubjectRouter {
     }
 }
 
-/// Splits the subject of a worker's response into the node, the shard and the ticket that identifies the call.
+/// Splits the subject of a worker's response into the node, the shard and the ticket that
+/// identifies the call.
 fn parse_response_subject(subject: &str) -> Option<(i32, &str, &str)> {
     let mut tokens = subject.strip_prefix(CALL_RESULT_PREFIX)?.splitn(3, '.');
     Some((tokens.next()?.parse().ok()?, tokens.next()?, tokens.next()?))

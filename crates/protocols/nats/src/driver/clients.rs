@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use super::signal::Identity;
 use super::sink::MessageSink;
 
-/// A permission to reply to an inbox lasts for one to two times `GRANT_TIME`, or for one to two times `GRANTS_MAX` later requests.
+/// A permission to reply to an inbox lasts for one to two times `GRANT_TIME`, or for one to two
+/// times `GRANTS_MAX` later requests.
 const GRANT_TIME: Duration = Duration::from_secs(120);
 const GRANTS_MAX: usize = 65_536;
 
@@ -75,7 +76,8 @@ impl Subscription {
 }
 
 impl ClientState {
-    /// Allows the connection to publish to a reply subject for a while, because it has received a request that names it.
+    /// Allows the connection to publish to a reply subject for a while, because it has received a
+    /// request that names it.
     pub(crate) fn grant_reply(&self, subject: &str) {
         let mut grants = self.reply_grants.lock();
         let grants = grants.get_or_insert_with(|| {
@@ -101,7 +103,8 @@ impl ClientState {
 }
 
 impl ReplyGrants {
-    /// Expires old permissions to publish to reply subjects. They are kept in two generations: once `newer` is full or old enough, it replaces `older`.
+    /// Expires old permissions to publish to reply subjects. They are kept in two generations: once
+    /// `newer` is full or old enough, it replaces `older`.
     fn rotate_if_due(&mut self) {
         if self.newer.len() >= GRANTS_MAX || self.rotates_at.has_passed() {
             let newer = std::mem::take(&mut self.newer);

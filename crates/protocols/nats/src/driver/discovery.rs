@@ -19,7 +19,8 @@ impl SubjectRouter {
         self.first_use.notify_one();
     }
 
-    /// Returns the addresses at which NATS clients reach the live nodes, and whether this node is shutting down.
+    /// Returns the addresses at which NATS clients reach the live nodes, and whether this node is
+    /// shutting down.
     pub(crate) fn advertised_addresses(&self) -> (Vec<String>, bool) {
         let table = self.table.read();
         (
@@ -33,7 +34,9 @@ impl SubjectRouter {
         )
     }
 
-    /// Runs NATS's lame duck mode: warns the clients that this node stops, and closes their connections gradually in the second half of the period, so that they do not all reconnect at once.
+    /// Runs NATS's lame duck mode: warns the clients that this node stops, and closes their
+    /// connections gradually in the second half of the period, so that they do not all reconnect at
+    /// once.
     pub(crate) async fn drain_clients(&self, health: NodeHealth) {
         const STEPS: u32 = 20;
         let all_sinks = || {
@@ -57,7 +60,8 @@ impl SubjectRouter {
             sink.notify(NodeEvent::ClusterChanged);
         }
 
-        // Without another node the clients have nowhere to go, and an unavailable node is of no use to them. Then the period shrinks to a twentieth.
+        // Without another node the clients have nowhere to go, and an unavailable node is of no use
+        // to them. Then the period shrinks to a twentieth.
         let is_graceful =
             !self.advertised_addresses().0.is_empty() && health == NodeHealth::Serving;
         let step =

@@ -1,7 +1,8 @@
 //! Follows the topics of stored events, once for all subscribers of this node.
 //!
-//! A subscriber that falls behind leaves its feed, and reads the log at its own pace. It rejoins under the feed's lock when
-//! its cursor has reached the feed's position, so it gets every record once.
+//! A subscriber that falls behind leaves its feed, and reads the log at its own pace. It rejoins
+//! under the feed's lock when its cursor has reached the feed's position, so it gets every record
+//! once.
 
 use gateway::PartitionId;
 use std::collections::HashSet;
@@ -27,15 +28,19 @@ use super::table::{
 use crate::metrics::DropReason;
 use crate::record;
 
-/// How long one read of a feed waits. After twice that it is repeated, because its outcome can be lost with a link.
+/// How long one read of a feed waits. After twice that it is repeated, because its outcome can be
+/// lost with a link.
 const FETCH_WAIT: Duration = Duration::from_secs(3);
 /// How often a lagging subscriber is checked for free buffer space.
 const BUFFER_POLL_PERIOD: Duration = Duration::from_millis(5);
 
 impl SubjectRouter {
-    /// Updates the count of local subscription filters for each service that overlaps `filter` and stores its messages in a topic.
+    /// Updates the count of local subscription filters for each service that overlaps `filter` and
+    /// stores its messages in a topic.
     ///
-    /// While that count is above zero, this node tails the topic for its subscribers, with one task (feed) for each partition. So this starts or stops those tasks when the count leaves or reaches zero.
+    /// While that count is above zero, this node tails the topic for its subscribers, with one task
+    /// (feed) for each partition. So this starts or stops those tasks when the count leaves or
+    /// reaches zero.
     pub(crate) fn update_feed_demand(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -61,7 +66,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Recounts the local subscription filters that overlap each service which stores its subjects in a topic.
+    /// Recounts the local subscription filters that overlap each service which stores its subjects
+    /// in a topic.
     pub(crate) fn recount_feed_demand(table: &mut RoutingTable) {
         table.feed_demand.clear();
         for pattern in table.local_interests.values().flat_map(|interest| {
@@ -71,7 +77,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Starts a feed, a task that tails a partition for this node's subscribers, for each partition that they need, and stops the others. A new feed starts at the log's end. But a partition that is added under an existing subscription is read from its start.
+    /// Starts a feed, a task that tails a partition for this node's subscribers, for each partition
+    /// that they need, and stops the others. A new feed starts at the log's end. But a partition
+    /// that is added under an existing subscription is read from its start.
     pub(crate) fn reconcile_feeds(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         let image = self.node().image();
         let mut followed_topics = HashSet::new();
@@ -93,7 +101,8 @@ impl SubjectRouter {
                     (&feed.state.pattern, &feed.state.topic) != (pattern, topic_name)
                 }) {
                     let progress = FeedProgress {
-                        // A topic that was already followed has got a new partition, which is read from offset 0. `None` makes the feed look up the log's end.
+                        // A topic that was already followed has got a new partition, which is read
+                        // from offset 0. `None` makes the feed look up the log's end.
                         position: table
                             .followed_topics
                             .contains(&pattern_and_topic)
@@ -133,7 +142,8 @@ impl SubjectRouter {
         overlapping.all(|feed| feed.state.progress.lock().position.is_some())
     }
 
-    /// Waits until all feeds (partition readers) whose pattern overlaps `filter` have found their start offset. It gives up after `SPREAD_WAIT`, because a partition may have no leader.
+    /// Waits until all feeds (partition readers) whose pattern overlaps `filter` have found their
+    /// start offset. It gives up after `SPREAD_WAIT`, because a partition may have no leader.
     pub(crate) async fn wait_for_feed_positions(&self, filter: &str) {
         let waiting = async {
             while !self.are_feeds_positioned(filter) {
@@ -143,7 +153,8 @@ impl SubjectRouter {
         timeout(SPREAD_WAIT, waiting).await;
     }
 
-    /// Tails a partition for this node's NATS subscribers, until the task is aborted. After a failure, it pauses and retries.
+    /// Tails a partition for this node's NATS subscribers, until the task is aborted. After a
+    /// failure, it pauses and retries.
     async fn run_feed(self: Arc<SubjectRouter>, feed: Arc<PartitionFeed>) {
         loop {
             if let Err(error) = self.fetch_and_deliver(&feed).await {
@@ -158,9 +169,11 @@ impl SubjectRouter {
         }
     }
 
-    /// Fetches once from the partition that a feed (this node's shared reader of it) tails, and delivers the records to the local NATS subscribers. A new feed only looks up the log's end.
+    /// Fetches once from the partition that a feed (this node's shared reader of it) tails, and
+    /// delivers the records to the local NATS subscribers. A new feed only looks up the log's end.
     ///
-    /// If the log was truncated, it moves the feed back to the new end. It does the same for the lagging subscribers, which read the log by themselves.
+    /// If the log was truncated, it moves the feed back to the new end. It does the same for the
+    /// lagging subscribers, which read the log by themselves.
     async fn fetch_and_deliver(self: &Arc<SubjectRouter>, feed: &Arc<PartitionFeed>) -> Result<()> {
         let (fetch_offset, last_epoch) = {
             let progress = feed.progress.lock();
@@ -233,7 +246,8 @@ impl SubjectRouter {
         Ok(())
     }
 
-    /// Converts a record of the partition that `feed` tails to a NATS message, and calls `deliver` with it.
+    /// Converts a record of the partition that `feed` tails to a NATS message, and calls `deliver`
+    /// with it.
     fn with_delivery<T>(
         &self,
         feed: &PartitionFeed,
@@ -255,7 +269,9 @@ impl SubjectRouter {
         deliver(&Delivery::new(message, &self.budget))
     }
 
-    /// Delivers a record of a tailed partition to the local subscribers that are not lagging, and to one member of each queue group. A subscriber whose send buffer fills up leaves the shared feed, and catches up from the log by itself.
+    /// Delivers a record of a tailed partition to the local subscribers that are not lagging, and
+    /// to one member of each queue group. A subscriber whose send buffer fills up leaves the shared
+    /// feed, and catches up from the log by itself.
     fn fan_out(
         self: &Arc<SubjectRouter>,
         table: &RoutingTable,
@@ -293,7 +309,8 @@ impl SubjectRouter {
         }
     }
 
-    /// The member of a queue group that gets a stored message on `subject`, if that member is on this node. Every node with a member tails the topic, and chooses the same member by a hash.
+    /// The member of a queue group that gets a stored message on `subject`, if that member is on
+    /// this node. Every node with a member tails the topic, and chooses the same member by a hash.
     fn choose_local_member<'a>(
         &self,
         table: &'a RoutingTable,
@@ -315,7 +332,9 @@ impl SubjectRouter {
             .as_local()
     }
 
-    /// Reads a partition from `cursor` for a subscription that has fallen behind, at its own pace. Ends when it reaches the position of `feed`, the node's shared reader of that partition, or when the subscription or the feed ends.
+    /// Reads a partition from `cursor` for a subscription that has fallen behind, at its own pace.
+    /// Ends when it reaches the position of `feed`, the node's shared reader of that partition, or
+    /// when the subscription or the feed ends.
     async fn catch_up(
         self: Arc<SubjectRouter>,
         feed: Arc<PartitionFeed>,
@@ -387,14 +406,16 @@ impl SubjectRouter {
                         .deliver_missed(&feed, &subscription, missed)
                         .unwrap_or(read.offset.min(feed_position));
                 }
-                // A failure, a truncation or no progress: try again. The feed handles a truncation, and moves the cursor back.
+                // A failure, a truncation or no progress: try again. The feed handles a truncation,
+                // and moves the cursor back.
                 _ => sleep(RETRY_BACKOFF).await,
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Delivers to one lagging subscription the records that it should get. Returns the offset to continue from if its send buffer fills up or it ends, and `None` if all were handled.
+    /// Delivers to one lagging subscription the records that it should get. Returns the offset to
+    /// continue from if its send buffer fills up or it ends, and `None` if all were handled.
     fn deliver_missed<'a>(
         &self,
         feed: &PartitionFeed,

@@ -1,7 +1,7 @@
 //! Which user owns which inbox.
 //!
-//! Every receiver of a request learns the name of an inbox, and a client keeps that name when it reconnects. So an inbox stays
-//! its user's for a while after its last subscription.
+//! Every receiver of a request learns the name of an inbox, and a client keeps that name when it
+//! reconnects. So an inbox stays its user's for a while after its last subscription.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ pub(crate) struct InboxOwners {
 }
 
 impl InboxOwners {
-    /// Whether a subject or a filter lies in a reply inbox that belongs to another principal. An inbox stays its owner's for a while after its last subscription.
+    /// Whether a subject or a filter lies in a reply inbox that belongs to another principal. An
+    /// inbox stays its owner's for a while after its last subscription.
     pub(crate) fn is_owned_by_other(&self, filter: &str, identity: &Identity) -> bool {
         let owner = |inbox| {
             self.subscribed
@@ -43,7 +44,8 @@ impl InboxOwners {
             .is_some_and(|principal| *principal != identity.principal)
     }
 
-    /// Counts a subscription to a reply inbox that is added or removed. The first one decides which user owns the inbox.
+    /// Counts a subscription to a reply inbox that is added or removed. The first one decides which
+    /// user owns the inbox.
     pub(crate) fn track_interest(&mut self, interest: &Interest, change: InterestChange) {
         let Some(inbox) = subjects::inbox_of(&interest.filter) else {
             return;
@@ -62,7 +64,8 @@ impl InboxOwners {
         }
     }
 
-    /// Once per `RESERVATION_PERIOD`, forgets the inboxes that have had no subscription for a whole period.
+    /// Once per `RESERVATION_PERIOD`, forgets the inboxes that have had no subscription for a whole
+    /// period.
     pub(crate) fn expire_reservations(&mut self) {
         if self.period_end.is_none_or(Deadline::has_passed) {
             self.previously_released = std::mem::take(&mut self.recently_released);
@@ -71,12 +74,16 @@ impl InboxOwners {
         }
     }
 
-    /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no other user can take it over. Does nothing more if the user has too many reserved, or the name is too long to keep.
+    /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no
+    /// other user can take it over. Does nothing more if the user has too many reserved, or the
+    /// name is too long to keep.
     fn release(&mut self, inbox: &str, last_interest: &Interest) {
         let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else {
             return;
         };
-        // A filter without a wildcard is the inbox of a single request. There are many of those, so they get only half of the limit, and leave the rest to a client's long-lived wildcard inbox.
+        // A filter without a wildcard is the inbox of a single request. There are many of those, so
+        // they get only half of the limit, and leave the rest to a client's long-lived wildcard
+        // inbox.
         let reserved_max = if subjects::is_valid_subject(&last_interest.filter) {
             RESERVED_PER_USER_MAX / 2
         } else {

@@ -1,4 +1,5 @@
-//! Subjects and reminders in the views of `insight`. A plain subscriber has no backlog, because nothing is kept for it.
+//! Subjects and reminders in the views of `insight`. A plain subscriber has no backlog, because
+//! nothing is kept for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,9 @@ const NEAR_MISSES_MAX: usize = 20;
 pub(crate) struct SubjectInspector(pub Arc<SubjectRouter>);
 
 impl Inspect for SubjectInspector {
-    /// Reports the reminders (stored timers) of this node's actors as one consumer for each service, whose backlog counts them as running, due or delayed. Reports nothing unless `includes_all` is set.
+    /// Reports the reminders (stored timers) of this node's actors as one consumer for each
+    /// service, whose backlog counts them as running, due or delayed. Reports nothing unless
+    /// `includes_all` is set.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -73,7 +76,8 @@ impl Inspect for SubjectInspector {
         })
     }
 
-    /// Explains whether the ACLs allow an action on NATS subjects. `None` if the query is about another kind of resource.
+    /// Explains whether the ACLs allow an action on NATS subjects. `None` if the query is about
+    /// another kind of resource.
     fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<PermissionDecision> {
         let subject = query.resource().nats_filter()?;
         if query.action == Action::Read && needs_no_read_permission(subject) {
@@ -110,7 +114,8 @@ impl Inspect for SubjectInspector {
 }
 
 impl SubjectInspector {
-    /// Explains where a message on a subject would go: its service, its subscribers, and the filters that nearly match.
+    /// Explains where a message on a subject would go: its service, its subscribers, and the
+    /// filters that nearly match.
     fn explain_route(&self, agent: &Agent, query: &Question) -> Result<RoutePlan> {
         let is_subject = |text: &&str| {
             subjects::is_valid_filter(text)

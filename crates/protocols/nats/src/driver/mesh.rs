@@ -1,7 +1,8 @@
-//! Replicates the interests (subscriptions) of all nodes to each node, and handles the signals of other nodes.
+//! Replicates the interests (subscriptions) of all nodes to each node, and handles the signals of
+//! other nodes.
 //!
-//! Each change of a node's interests has the next version, and is sent under the lock that made it. A node that sees a gap
-//! keeps what it has, and asks for the whole table.
+//! Each change of a node's interests has the next version, and is sent under the lock that made it.
+//! A node that sees a gap keeps what it has, and asks for the whole table.
 
 use gateway::link::SignalReader;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use super::table::{InterestChange, RemoteNode, RoutingTable, Subscriber};
 use crate::limits::FLUSH_WAIT;
 
 impl SubjectRouter {
-    /// Returns the callback that decodes and handles the signals of the node `from`. Signals that arrive together share one delivery batch.
+    /// Returns the callback that decodes and handles the signals of the node `from`. Signals that
+    /// arrive together share one delivery batch.
     pub(crate) fn signal_reader(self: Arc<SubjectRouter>, from: NodeId) -> SignalReader {
         let mut batch = DeliveryBatch::default();
         Box::new(move |bytes| {
@@ -31,7 +33,8 @@ impl SubjectRouter {
         })
     }
 
-    /// Handles one signal, a one-way message from the NATS router of the node `from`: a change of its subscriptions, a forwarded message, actor traffic, or a request or response.
+    /// Handles one signal, a one-way message from the NATS router of the node `from`: a change of
+    /// its subscriptions, a forwarded message, actor traffic, or a request or response.
     fn handle_signal(
         self: &Arc<SubjectRouter>,
         NodeId(from): NodeId,
@@ -128,7 +131,8 @@ impl Drop for PendingRequest<'_> {
 }
 
 impl SubjectRouter {
-    /// Adds a local interest, which is a subscription as other nodes see it, and sends it to all of them under the next version.
+    /// Adds a local interest, which is a subscription as other nodes see it, and sends it to all of
+    /// them under the next version.
     pub(crate) fn announce_interest(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -156,7 +160,9 @@ impl SubjectRouter {
         self.track_local_interest(table, &interest, InterestChange::Removed);
     }
 
-    /// Updates what depends on this node's subscriptions after one is added or removed: which user owns a reply inbox, if authentication is on, and which topics the node has to tail for its subscribers.
+    /// Updates what depends on this node's subscriptions after one is added or removed: which user
+    /// owns a reply inbox, if authentication is on, and which topics the node has to tail for its
+    /// subscribers.
     fn track_local_interest(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -178,7 +184,9 @@ impl SubjectRouter {
             .for_each(|node| self.send_snapshot(table, *node));
     }
 
-    /// Waits until all live nodes know this node's current subscriptions, and resends them to a node that does not. A node that does not confirm within `FLUSH_WAIT` is marked as unresponsive, and later flushes skip it.
+    /// Waits until all live nodes know this node's current subscriptions, and resends them to a
+    /// node that does not. A node that does not confirm within `FLUSH_WAIT` is marked as
+    /// unresponsive, and later flushes skip it.
     pub(crate) async fn flush_interests(self: &Arc<SubjectRouter>) {
         self.apply_metadata();
         let nodes = Vec::from_iter(
@@ -218,7 +226,8 @@ impl SubjectRouter {
         response.await.ok()
     }
 
-    /// Waits up to `FLUSH_WAIT` for the subscriptions of all other nodes. Without them, a request would find no responders. Nodes that miss the deadline are marked as unresponsive.
+    /// Waits up to `FLUSH_WAIT` for the subscriptions of all other nodes. Without them, a request
+    /// would find no responders. Nodes that miss the deadline are marked as unresponsive.
     pub(crate) async fn wait_for_remote_interests(self: &Arc<SubjectRouter>) {
         self.apply_metadata();
         let deadline = Deadline::after(FLUSH_WAIT);
@@ -235,7 +244,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends a request to the NATS router of a node, which may be this one. `None` if it does not respond in time.
+    /// Sends a request to the NATS router of a node, which may be this one. `None` if it does not
+    /// respond in time.
     pub(crate) async fn call_node(
         self: &Arc<SubjectRouter>,
         node: i32,
@@ -273,7 +283,8 @@ impl SubjectRouter {
             .collect()
     }
 
-    /// Sends a request to a node. Returns a guard that forgets the request on drop, and the receiver of the response.
+    /// Sends a request to a node. Returns a guard that forgets the request on drop, and the
+    /// receiver of the response.
     fn start_request(
         &self,
         node: i32,
@@ -286,7 +297,8 @@ impl SubjectRouter {
         (PendingRequest(self, id), receiver)
     }
 
-    /// Tells all other nodes the version of this node's subscriptions, so that they notice lost changes. Asks each responsive node whose subscriptions are unknown to resend them.
+    /// Tells all other nodes the version of this node's subscriptions, so that they notice lost
+    /// changes. Asks each responsive node whose subscriptions are unknown to resend them.
     pub(crate) fn send_heartbeats(&self) {
         let table = self.table.read();
         for (node, remote_node) in &table.remote_nodes {
@@ -297,7 +309,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the routing table's other nodes in line with the cluster metadata. Drops the subscriptions of nodes that were fenced or restarted, and returns their ids. Asks new nodes for theirs.
+    /// Brings the routing table's other nodes in line with the cluster metadata. Drops the
+    /// subscriptions of nodes that were fenced or restarted, and returns their ids. Asks new nodes
+    /// for theirs.
     pub(crate) fn reconcile_nodes(&self, table: &mut RoutingTable, image: &Image) -> Vec<i32> {
         let is_lost = |(node, remote_node): &(&i32, &RemoteNode)| {
             image
@@ -342,7 +356,8 @@ impl SubjectRouter {
         lost_nodes
     }
 
-    /// Sends a node a snapshot of this node's subscriptions, with their version and this node's address for clients.
+    /// Sends a node a snapshot of this node's subscriptions, with their version and this node's
+    /// address for clients.
     fn send_snapshot(&self, table: &RoutingTable, node: i32) {
         self.send_control(
             node,
@@ -354,7 +369,9 @@ impl SubjectRouter {
         );
     }
 
-    /// Replaces the interests (subscriptions) of another node, and its address for clients, by the snapshot that it has sent. Local clients are told of a new address. If `version` is the one that is known already, the interests stay.
+    /// Replaces the interests (subscriptions) of another node, and its address for clients, by the
+    /// snapshot that it has sent. Local clients are told of a new address. If `version` is the one
+    /// that is known already, the interests stay.
     fn apply_snapshot(
         &self,
         node: i32,
@@ -384,9 +401,11 @@ impl SubjectRouter {
         }
     }
 
-    /// Applies a message from `node` about its subscriptions, by calling `apply`, if no earlier one was lost. If one was, this requests a full snapshot from that node instead.
+    /// Applies a message from `node` about its subscriptions, by calling `apply`, if no earlier one
+    /// was lost. If one was, this requests a full snapshot from that node instead.
     ///
-    /// None was lost if `version` is the last known version plus `increment`, which is 1 for a change and 0 for a heartbeat.
+    /// None was lost if `version` is the last known version plus `increment`, which is 1 for a
+    /// change and 0 for a heartbeat.
     fn apply_if_in_sequence(
         &self,
         node: i32,
@@ -423,7 +442,8 @@ impl SubjectRouter {
             .for_each(|id| self.remove_remote_interest(table, node, id));
     }
 
-    /// Adds an interest (a subscription) of another node, so that matching messages are routed there. With authentication on, it also tracks who owns a reply inbox.
+    /// Adds an interest (a subscription) of another node, so that matching messages are routed
+    /// there. With authentication on, it also tracks who owns a reply inbox.
     fn add_remote_interest(&self, table: &mut RoutingTable, node: i32, interest: Arc<Interest>) {
         let id = interest.id;
         let member = Subscriber::Remote(node, interest.clone());
@@ -444,7 +464,8 @@ impl SubjectRouter {
             .and_modify(|remote_node| drop(remote_node.interests.insert(id, interest)));
     }
 
-    /// Removes an interest (a subscription) of another node, so that its messages are no longer routed there. Does nothing if it is unknown.
+    /// Removes an interest (a subscription) of another node, so that its messages are no longer
+    /// routed there. Does nothing if it is unknown.
     fn remove_remote_interest(&self, table: &mut RoutingTable, node: i32, id: u64) {
         if let Some(interest) = table
             .remote_nodes

@@ -1,4 +1,5 @@
-//! Handles the requests that nodes send each other about services: stats, live actors, purges and versions.
+//! Handles the requests that nodes send each other about services: stats, live actors, purges and
+//! versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +75,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Returns once this node routes by this version of the cluster metadata, follows the topics that its subscribers need, and has loaded the actor shards that it leads.
+    /// Returns once this node routes by this version of the cluster metadata, follows the topics
+    /// that its subscribers need, and has loaded the actor shards that it leads.
     async fn wait_for_metadata_version(self: &Arc<SubjectRouter>, version: u64) {
         let _ = self
             .node()
@@ -98,7 +100,8 @@ impl SubjectRouter {
         }
     }
 
-    /// The stats of each service on this node, summed over its actor shards, its push timers and its services without actors.
+    /// The stats of each service on this node, summed over its actor shards, its push timers and
+    /// its services without actors.
     fn service_stats(&self) -> BTreeMap<Arc<str>, ServiceStats> {
         let mut totals = self.service_counters.lock().stats.clone();
         let mut add = |pattern: &str, stats| {
@@ -128,7 +131,8 @@ impl SubjectRouter {
         totals
     }
 
-    /// Updates the calls and errors per second of each service, once per heartbeat. Each is a moving average that forgets earlier periods within a few seconds.
+    /// Updates the calls and errors per second of each service, once per heartbeat. Each is a
+    /// moving average that forgets earlier periods within a few seconds.
     pub(crate) fn update_rates(&self) {
         let stats = self.service_stats();
         let mut counters = self.service_counters.lock();
@@ -153,7 +157,8 @@ impl SubjectRouter {
     }
 }
 
-/// Keeps the `count` actors with the most calls, sorted by calls and then by key. Each entry is a key, a worker and its calls.
+/// Keeps the `count` actors with the most calls, sorted by calls and then by key. Each entry is a
+/// key, a worker and its calls.
 pub(crate) fn keep_busiest<K: Ord, W>(actors: &mut Vec<(K, W, usize)>, count: usize) {
     let order =
         |one: &(K, W, usize), other: &(K, W, usize)| (other.2, &one.0).cmp(&(one.2, &other.0));

@@ -1,6 +1,8 @@
-//! The router of one node: its state, and its work in the background. The files beside this one add its operations.
+//! The router of one node: its state, and its work in the background. The files beside this one add
+//! its operations.
 //!
-//! Lock order: a shard of actors, the table, a feed or a client, a sink. So nothing calls a shard under the table's lock.
+//! Lock order: a shard of actors, the table, a feed or a client, a sink. So nothing calls a shard
+//! under the table's lock.
 
 use super::shards::ActorShards;
 use std::collections::{BTreeMap, HashMap};
@@ -37,7 +39,8 @@ pub(crate) struct SubjectRouter {
     pub(crate) table: RwLock<RoutingTable>,
     /// It starts at random, so that a restarted node has other ids than its predecessor.
     id_counter: AtomicU64,
-    /// Subscriptions that have delivered their last message under the table's read lock. [`SubjectRouter::remove_exhausted`] removes them.
+    /// Subscriptions that have delivered their last message under the table's read lock.
+    /// [`SubjectRouter::remove_exhausted`] removes them.
     pub(crate) exhausted_subscriptions: Mutex<Vec<Arc<Subscription>>>,
     pub(crate) has_exhausted: AtomicBool,
     pub(crate) pending_ticks: Mutex<HashMap<u64, Tick>>,
@@ -48,7 +51,8 @@ pub(crate) struct SubjectRouter {
     pub(crate) worker_timeouts: super::worker_timeouts::WorkerTimeouts,
 }
 
-/// The worker of a tick that runs, and where its response goes. `None` says that the worker has not received it.
+/// The worker of a tick that runs, and where its response goes. `None` says that the worker has not
+/// received it.
 type Tick = (Peer, oneshot::Sender<Option<OwnedMessage>>);
 
 #[derive(Default)]
@@ -60,7 +64,8 @@ pub(crate) struct ServiceCounters {
 }
 
 impl SubjectRouter {
-    /// Creates the NATS router of a node. Its ids and versions start at a random number, so that a restarted node does not reuse those of its predecessor.
+    /// Creates the NATS router of a node. Its ids and versions start at a random number, so that a
+    /// restarted node does not reuse those of its predecessor.
     pub(crate) fn new(internal_client: Arc<InternalClient>, budget: Budget) -> SubjectRouter {
         let node = internal_client.node();
         let node_id = node.id.0;
@@ -118,7 +123,9 @@ impl SubjectRouter {
             .send_signal(NodeId(node), signal, false);
     }
 
-    /// Sends a signal that carries a client's message to another node, unless the link is overloaded. Returns whether it was sent. A long queue on the link marks the batch as congested, which slows the publisher down.
+    /// Sends a signal that carries a client's message to another node, unless the link is
+    /// overloaded. Returns whether it was sent. A long queue on the link marks the batch as
+    /// congested, which slows the publisher down.
     pub(crate) fn send_data(
         &self,
         node: i32,
@@ -149,7 +156,9 @@ impl SubjectRouter {
             };
     }
 
-    /// The router's background task. Applies changes of the cluster metadata and the ACLs, and once per `BEAT_PERIOD` sends heartbeats and cleans up. It sleeps until a client or another node uses subjects.
+    /// The router's background task. Applies changes of the cluster metadata and the ACLs, and once
+    /// per `BEAT_PERIOD` sends heartbeats and cleans up. It sleeps until a client or another node
+    /// uses subjects.
     pub(crate) async fn run_maintenance(self: Arc<SubjectRouter>) {
         self.first_use.notified().await;
         let mut applied = self.node().applied_version.subscribe();
@@ -172,7 +181,8 @@ impl SubjectRouter {
 
             let period_start = self.node().env.clock.monotonic();
             timeout(BEAT_PERIOD, watch_metadata).await;
-            // After a freeze or a lost network, the responses to running timer ticks may be lost. End those ticks, because the other nodes rely on these timers again.
+            // After a freeze or a lost network, the responses to running timer ticks may be lost.
+            // End those ticks, because the other nodes rely on these timers again.
             if self.node().is_cut_off_from_quorum()
                 || self.node().env.clock.monotonic() > period_start + 3 * BEAT_PERIOD
             {
@@ -184,7 +194,8 @@ impl SubjectRouter {
             self.send_heartbeats();
             self.update_rates();
 
-            // A node that stays cut off from the quorum closes its connections. Its subscribers would wait for ever, because it still responds to their pings.
+            // A node that stays cut off from the quorum closes its connections. Its subscribers
+            // would wait for ever, because it still responds to their pings.
             isolated_for = if self.node().is_cut_off_from_quorum() {
                 isolated_for + BEAT_PERIOD
             } else {
@@ -200,7 +211,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared services, the timers of periodic services, and the readers of the topics that store messages. It does nothing if that version is applied already.
+    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared
+    /// services, the timers of periodic services, and the readers of the topics that store
+    /// messages. It does nothing if that version is applied already.
     pub(crate) fn apply_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
         let is_current = |table: &RoutingTable| {

@@ -1,6 +1,7 @@
 //! Takes a message to its subscribers, here and at other nodes.
 //!
-//! Every delivery checks the subscriber's permission, so a new ACL also holds for an old subscription.
+//! Every delivery checks the subscriber's permission, so a new ACL also holds for an old
+//! subscription.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -69,7 +70,8 @@ pub(crate) fn needs_no_read_permission(subject: &str) -> bool {
 }
 
 impl SubjectRouter {
-    /// Whether a user may receive a message on `subject`. `topic` is the topic that stores the message, or else empty.
+    /// Whether a user may receive a message on `subject`. `topic` is the topic that stores the
+    /// message, or else empty.
     pub(crate) fn may_read(&self, identity: &Identity, subject: &str, topic: &str) -> bool {
         self.auth().is_auth_disabled()
             || needs_no_read_permission(subject)
@@ -80,8 +82,8 @@ impl SubjectRouter {
             )
     }
 
-    /// Whether a user may be a worker for `subject`. A worker decides what callers and subscribers are told, and changes states, so the
-    /// permission to read or write is not enough.
+    /// Whether a user may be a worker for `subject`. A worker decides what callers and subscribers
+    /// are told, and changes states, so the permission to read or write is not enough.
     pub(crate) fn may_be_worker(&self, identity: &Identity, subject: &str) -> bool {
         self.auth().permits_nats_subject(
             (&identity.principal, identity.address),
@@ -90,7 +92,9 @@ impl SubjectRouter {
         )
     }
 
-    /// Whether the ACLs let a member of a queue group receive a message on `subject`. A service's call also needs the permission of a worker, and a filter that does not begin with a wildcard. `topic` is the topic that stores the message, or else empty.
+    /// Whether the ACLs let a member of a queue group receive a message on `subject`. A service's
+    /// call also needs the permission of a worker, and a filter that does not begin with a
+    /// wildcard. `topic` is the topic that stores the message, or else empty.
     pub(crate) fn is_eligible_member(
         &self,
         member: &Subscriber,
@@ -119,9 +123,11 @@ impl SubjectRouter {
                 && auth.permits_principal((principal, *address), Action::Read, group))
     }
 
-    /// Delivers a message to a subscription whose permission is checked already, and lets its connection publish to the message's reply inboxes.
+    /// Delivers a message to a subscription whose permission is checked already, and lets its
+    /// connection publish to the message's reply inboxes.
     ///
-    /// Returns how full the connection's send buffer is, or `None` if the subscription has had its maximum number of messages.
+    /// Returns how full the connection's send buffer is, or `None` if the subscription has had its
+    /// maximum number of messages.
     pub(crate) fn deliver(
         &self,
         subscription: &Arc<Subscription>,
@@ -158,7 +164,8 @@ impl SubjectRouter {
         Some(level)
     }
 
-    /// Delivers a message to the local subscribers outside of queue groups, except the connection `excluded`. Returns whether there was one.
+    /// Delivers a message to the local subscribers outside of queue groups, except the connection
+    /// `excluded`. Returns whether there was one.
     pub(crate) fn deliver_to_ungrouped(
         &self,
         selection: &MatchedSubscriptions<'_, Subscriber>,
@@ -178,7 +185,9 @@ impl SubjectRouter {
         is_received
     }
 
-    /// Routes a message that enters the cluster at this node: to all subscribers outside of queue groups and to one member of each group, here or at other nodes. Returns whether anybody gets it.
+    /// Routes a message that enters the cluster at this node: to all subscribers outside of queue
+    /// groups and to one member of each group, here or at other nodes. Returns whether anybody gets
+    /// it.
     pub(crate) fn route(
         &self,
         table: &RoutingTable,
@@ -222,7 +231,8 @@ impl SubjectRouter {
         is_forwarded || is_received
     }
 
-    /// Delivers a message that another node has forwarded here: to one member of each queue group that it names, and to the subscribers outside of groups if it says so.
+    /// Delivers a message that another node has forwarded here: to one member of each queue group
+    /// that it names, and to the subscribers outside of groups if it says so.
     pub(crate) fn deliver_forwarded(
         &self,
         forwarded: &ForwardedMessage<'_>,
@@ -256,13 +266,15 @@ impl SubjectRouter {
             );
         }
 
-        // A group's last member here may have left meanwhile, as in a drain. The message is then passed on, but only once.
+        // A group's last member here may have left meanwhile, as in a drain. The message is then
+        // passed on, but only once.
         if !forwarded.is_second_leg {
             self.forward(message, targets, ForwardLeg::Second, batch);
         }
     }
 
-    /// Sends a reply of the broker. A client chooses the subject, so it must not be that of a service.
+    /// Sends a reply of the broker. A client chooses the subject, so it must not be that of a
+    /// service.
     pub(crate) fn send_broker_reply(&self, message: Message<'_>, batch: &mut DeliveryBatch) {
         let table = self.table.read();
         if subjects::is_valid_subject(message.subject)
@@ -272,7 +284,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Delivers a message to the first matching subscription of one local connection that `accepts` it. Returns whether there was one.
+    /// Delivers a message to the first matching subscription of one local connection that `accepts`
+    /// it. Returns whether there was one.
     pub(crate) fn deliver_to_connection(
         &self,
         table: &RoutingTable,
@@ -294,9 +307,11 @@ impl SubjectRouter {
             .any(|subscription| self.deliver(subscription, &delivery, batch).is_some())
     }
 
-    /// Delivers a message to one eligible local member of a queue group, and returns true. Without one, adds a node with such a member to the forwarding `targets`, and returns false.
+    /// Delivers a message to one eligible local member of a queue group, and returns true. Without
+    /// one, adds a node with such a member to the forwarding `targets`, and returns false.
     ///
-    /// A member is eligible if the ACLs allow it, and it is not the connection that `eligibility` excludes.
+    /// A member is eligible if the ACLs allow it, and it is not the connection that `eligibility`
+    /// excludes.
     fn deliver_to_group<'a>(
         &self,
         selection: &MatchedSubscriptions<'_, Subscriber>,
@@ -333,15 +348,18 @@ impl SubjectRouter {
         false
     }
 
-    /// A well-mixed number that chooses a member of a group. A plain counter would give each of two groups only every second member.
+    /// A well-mixed number that chooses a member of a group. A plain counter would give each of two
+    /// groups only every second member.
     pub(crate) fn random_start_index(&self) -> usize {
         let mixed = self.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         ((mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as usize
     }
 
-    /// Forwards a message to the other nodes that have subscribers for it. Returns whether it was sent to any.
+    /// Forwards a message to the other nodes that have subscribers for it. Returns whether it was
+    /// sent to any.
     ///
-    /// `leg` says whether the message has been forwarded before. If so, the receiver does not forward it again.
+    /// `leg` says whether the message has been forwarded before. If so, the receiver does not
+    /// forward it again.
     fn forward(
         &self,
         message: Message<'_>,

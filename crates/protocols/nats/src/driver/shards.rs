@@ -1,7 +1,8 @@
 //! Runs a shard of actors over each partition of `__actors` that this node leads.
 //!
-//! The shards need the workers of the whole cluster, and send messages to other nodes. So the router calls them with its
-//! [`ServiceRegistry`], and takes their effects: some from the call, and the others from [`ActorShards::run`] once they are due.
+//! The shards need the workers of the whole cluster, and send messages to other nodes. So the
+//! router calls them with its [`ServiceRegistry`], and takes their effects: some from the call, and
+//! the others from [`ActorShards::run`] once they are due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ pub enum ShardJob {
     Send(Vec<Effect>),
 }
 
-/// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last effects when it ends.
+/// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last
+/// effects when it ends.
 #[derive(Debug)]
 pub(crate) struct HostedActors {
     pub shard: ActorShard,
@@ -56,9 +58,11 @@ pub(crate) struct HostedActors {
 }
 
 impl ActorShards {
-    /// Sets up the coordinator that loads a shard of actors for each partition of `__actors` that this node leads.
+    /// Sets up the coordinator that loads a shard of actors for each partition of `__actors` that
+    /// this node leads.
     ///
-    /// One channel carries the shards' due work. The other carries the final messages of shards that shut down, such as error replies to their callers.
+    /// One channel carries the shards' due work. The other carries the final messages of shards
+    /// that shut down, such as error replies to their callers.
     pub(crate) fn new(node: Arc<Node>) -> ActorShards {
         let (tasks, jobs) = mpsc::unbounded_channel();
         let (last_effects, last_effects_receiver) = mpsc::unbounded_channel();
@@ -93,16 +97,19 @@ impl ActorShards {
         }
     }
 
-    /// Runs `change` on the actors of one partition, and appends the resulting records. Returns the messages to send at once. The others are queued until the records are committed.
+    /// Runs `change` on the actors of one partition, and appends the resulting records. Returns the
+    /// messages to send at once. The others are queued until the records are committed.
     ///
-    /// `None` if nothing has happened, because the shard is another node's, is being loaded, or cannot store records.
+    /// `None` if nothing has happened, because the shard is another node's, is being loaded, or
+    /// cannot store records.
     pub fn update(
         &self,
         shard_index: i32,
         registry: &dyn ServiceRegistry,
         change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
     ) -> Option<Vec<Effect>> {
-        // Check first that an append can succeed: after a failed one, the whole shard would have to be replayed.
+        // Check first that an append can succeed: after a failed one, the whole shard would have to
+        // be replayed.
         let shard = self.coordinator.shard(shard_index).filter(|shard| {
             !shard.partition().is_under_min_isr() && !self.node.is_cut_off_from_quorum()
         })?;
@@ -135,7 +142,8 @@ impl ActorShards {
                     limit_violations,
                 } = turn.effects;
                 if !is_leadership_confirmed {
-                    // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
+                    // Another node may run these actors by now. So a reply waits, like a durable
+                    // one, until that is ruled out.
                     after_commit.extend(
                         immediate.extract_if(.., |effect| matches!(effect, Effect::Reply(_))),
                     );
@@ -158,7 +166,8 @@ impl ActorShards {
         immediate_effects
     }
 
-    /// Waits until a shard is loaded here and all its records are committed. Returns false if that is not so.
+    /// Waits until a shard is loaded here and all its records are committed. Returns false if that
+    /// is not so.
     pub async fn wait_for_commit(&self, shard_index: i32) -> bool {
         match self.coordinator.shard(shard_index) {
             Some(shard) => self.coordinator.submit(&shard, (), None).await,
@@ -166,7 +175,8 @@ impl ActorShards {
         }
     }
 
-    /// Calls `run_job` with each job of the actor shards and its partition: a timer tick at once, and messages once the shard's records are committed. Only one task may run this.
+    /// Calls `run_job` with each job of the actor shards and its partition: a timer tick at once,
+    /// and messages once the shard's records are committed. Only one task may run this.
     pub async fn run(&self, run_job: impl Fn(i32, ShardJob)) {
         let mut queues = self.queues.lock().await;
         let mut awaiting_commit = FuturesUnordered::new();
@@ -209,9 +219,11 @@ impl ActorShards {
         }
     }
 
-    /// Waits until an actor shard's records below `commit_offset` are committed. Returns its partition, and those of the `effects` (outgoing messages) that may then be sent.
+    /// Waits until an actor shard's records below `commit_offset` are committed. Returns its
+    /// partition, and those of the `effects` (outgoing messages) that may then be sent.
     ///
-    /// If this node loses the shard before the commit, none may. If it loses it just after, only the replies may, because another node now calls the workers.
+    /// If this node loses the shard before the commit, none may. If it loses it just after, only
+    /// the replies may, because another node now calls the workers.
     async fn after_commit(
         &self,
         shard_index: i32,
@@ -220,7 +232,9 @@ impl ActorShards {
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
         while let Some(shard) = self.shard_in_epoch(shard_index, epoch) {
-            // A call that changes nothing writes no record, so only `confirm_leadership` notices that another node has taken over. A failed wait is retried, because the records stay in the log and may still be committed.
+            // A call that changes nothing writes no record, so only `confirm_leadership` notices
+            // that another node has taken over. A failed wait is retried, because the records stay
+            // in the log and may still be committed.
             if self.coordinator.confirm_leadership(&shard).await
                 && wait_for_acks(shard.partition(), commit_offset, epoch)
                     .await
@@ -269,7 +283,8 @@ impl ActorShards {
     }
 }
 
-/// Builds a step for the coordinator that writes nothing, and runs `job` after the shard's earlier appends.
+/// Builds a step for the coordinator that writes nothing, and runs `job` after the shard's earlier
+/// appends.
 fn barrier_step(job: Option<ShardJob>) -> Step<HostedActors> {
     Step {
         records: Vec::new(),
@@ -304,7 +319,8 @@ impl Machine for HostedActors {
         self.next_tick_at = Some(now);
     }
 
-    /// Handles the only request that a shard has: whether all its records are committed. The coordinator holds the reply back until they are.
+    /// Handles the only request that a shard has: whether all its records are committed. The
+    /// coordinator holds the reply back until they are.
     fn handle_request(
         &mut self,
         _: Duration,

@@ -1,6 +1,7 @@
 //! What the routers of two nodes tell each other.
 //!
-//! Signals go one way, and arrive in order or not at all. They travel by position, so new variants go to the end.
+//! Signals go one way, and arrive in order or not at all. They travel by position, so new variants
+//! go to the end.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use subjects::Message;
 
 use crate::limits::{BEHIND_BYTES, SHARED_PAYLOAD_BYTES};
 
-/// The sending side of a connection. It is called under the router's lock, so it must neither wait nor call back.
+/// The sending side of a connection. It is called under the router's lock, so it must neither wait
+/// nor call back.
 pub trait MessageSink: Send + Sync {
     /// Takes a message of the subscription `sid`. It leaves the waking of its task to `batch`.
     fn deliver(
@@ -54,7 +55,8 @@ pub enum NodeEvent {
     Close,
 }
 
-/// Deliveries that are made together. Their connections wake when it ends, so each sends them in one write.
+/// Deliveries that are made together. Their connections wake when it ends, so each sends them in
+/// one write.
 #[derive(Default)]
 pub struct DeliveryBatch {
     wakers: Vec<Waker>,
@@ -65,7 +67,8 @@ pub struct DeliveryBatch {
 }
 
 impl BufferLevel {
-    /// The level of a send buffer that holds `bytes`, and whose connection is closed at `bytes_max`.
+    /// The level of a send buffer that holds `bytes`, and whose connection is closed at
+    /// `bytes_max`.
     #[must_use]
     pub fn from_bytes(bytes: usize, bytes_max: usize) -> BufferLevel {
         match bytes {

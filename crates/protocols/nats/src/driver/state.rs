@@ -29,7 +29,8 @@ struct ActorStateRequest(ActorId);
 
 link::request!(ActorStateRequest, "actors.state", Read, Data => Result<ActorState>);
 
-/// Registers the handler that looks up an actor's stored state and reminders in this node's shards, for other nodes.
+/// Registers the handler that looks up an actor's stored state and reminders in this node's shards,
+/// for other nodes.
 pub(crate) fn serve_state_requests(internal_client: &std::sync::Arc<InternalClient>) {
     internal_client.router.serve(
         internal_client,
@@ -55,7 +56,9 @@ pub(crate) fn serve_state_requests(internal_client: &std::sync::Arc<InternalClie
 }
 
 impl NatsAgent {
-    /// Returns the stored state and reminders of the actor that a subject reaches. It asks the leaders of all shards. A state is private, so this needs the permission to alter the cluster.
+    /// Returns the stored state and reminders of the actor that a subject reaches. It asks the
+    /// leaders of all shards. A state is private, so this needs the permission to alter the
+    /// cluster.
     #[env::boxed]
     pub async fn actor_state(&self, subject: &str) -> Result<ActorState> {
         self.require_cluster_permission(Action::Alter)?;

@@ -16,7 +16,9 @@ use crate::limits::MEMBERS_MAX;
 const REMOVALS_PER_LOCK: usize = 256;
 
 impl SubjectRouter {
-    /// Adds a subscription whose ACLs are checked already, and announces it to the other nodes. As in NATS, a `sid` that is in use changes nothing. Fails if the filter lies in another user's reply inbox, or if a limit is reached.
+    /// Adds a subscription whose ACLs are checked already, and announces it to the other nodes. As
+    /// in NATS, a `sid` that is in use changes nothing. Fails if the filter lies in another user's
+    /// reply inbox, or if a limit is reached.
     pub(crate) fn subscribe(
         self: &Arc<SubjectRouter>,
         subscription: Subscription,
@@ -79,7 +81,8 @@ impl SubjectRouter {
             .lock()
             .insert(sid.clone(), subscription.clone());
 
-        // Other nodes know each member of a queue group, but only one interest for all other subscriptions with the same filter.
+        // Other nodes know each member of a queue group, but only one interest for all other
+        // subscriptions with the same filter.
         let is_new = queue.is_some() || {
             let RoutingTable {
                 ungrouped_filters: by_filter,
@@ -146,7 +149,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Removes a closed connection with its subscriptions. If it was an actor's worker or session, tells the shards on all nodes.
+    /// Removes a closed connection with its subscriptions. If it was an actor's worker or session,
+    /// tells the shards on all nodes.
     pub(crate) fn remove_client(self: &Arc<SubjectRouter>, client: &ClientState) {
         let subscriptions = Vec::from_iter(client.subscriptions.lock().values().cloned());
         let mut table = self.table.write();
@@ -171,7 +175,9 @@ impl SubjectRouter {
 
     /// Removes a subscription, unless it is gone already.
     ///
-    /// Other nodes know it as an interest, which several subscriptions can share. If it was the last of them, this withdraws the interest from the other nodes, and stops the timer that a periodic service runs for the subject.
+    /// Other nodes know it as an interest, which several subscriptions can share. If it was the
+    /// last of them, this withdraws the interest from the other nodes, and stops the timer that a
+    /// periodic service runs for the subject.
     fn remove_subscription(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -206,7 +212,8 @@ impl SubjectRouter {
                 id: *id,
             },
         );
-        // Outside of queue groups, the subscriptions with the same filter share one interest, which counts them.
+        // Outside of queue groups, the subscriptions with the same filter share one interest, which
+        // counts them.
         let shared_interest = if queue.is_none() {
             table.ungrouped_filters.get_mut(filter)
         } else {

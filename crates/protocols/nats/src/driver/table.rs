@@ -1,8 +1,10 @@
-//! All that a router keeps under its one lock: connections, interests, other nodes, timers and feeds.
+//! All that a router keeps under its one lock: connections, interests, other nodes, timers and
+//! feeds.
 //!
 //! Invariants:
 //! - the router has every local subscription, and every interest of another node;
-//! - `local_interests` has one interest for each local member of a group, and one for each filter in `ungrouped_filters`, except for a timed subject that none of its subscribers may read;
+//! - `local_interests` has one interest for each local member of a group, and one for each filter
+//!   in `ungrouped_filters`, except for a timed subject that none of its subscribers may read;
 //! - `inbox_owners` and `feed_demand` count interests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -25,7 +27,8 @@ pub(crate) struct RoutingTable {
     pub clients: HashMap<u64, Arc<ClientState>>,
     /// The size of all local subscriptions.
     pub subscription_memory: broker::security::ResourcePool,
-    /// For each filter of local subscriptions outside of groups: the id of its interest, and their number.
+    /// For each filter of local subscriptions outside of groups: the id of its interest, and their
+    /// number.
     pub ungrouped_filters: HashMap<Arc<str>, (u64, usize)>,
     pub local_interests: HashMap<u64, Arc<Interest>>,
     /// It rises with each change of `local_interests`.
@@ -71,7 +74,8 @@ pub(crate) struct RemoteNode {
     pub version: Option<u64>,
     pub interests: HashMap<u64, Arc<Interest>>,
     pub address: Option<String>,
-    /// The node has not confirmed a flush in time. Later flushes do not wait for it until it is heard again.
+    /// The node has not confirmed a flush in time. Later flushes do not wait for it until it is
+    /// heard again.
     pub is_unresponsive: bool,
 }
 
@@ -106,8 +110,8 @@ pub(crate) struct FeedProgress {
     pub position: Option<i64>,
     /// The leader epoch of that position.
     pub epoch: i32,
-    /// The subscriptions that read the log by themselves, by id. After a truncation, each has the offset that its cursor has to move
-    /// back to.
+    /// The subscriptions that read the log by themselves, by id. After a truncation, each has the
+    /// offset that its cursor has to move back to.
     pub lagging: HashMap<u64, Option<i64>>,
 }
 
@@ -160,7 +164,8 @@ impl Subscriber {
 }
 
 impl RoutingTable {
-    /// The subject patterns that overlap `filter`, of the services that store their messages in a topic.
+    /// The subject patterns that overlap `filter`, of the services that store their messages in a
+    /// topic.
     pub(crate) fn stored_patterns_overlapping<'a>(
         services: &'a Services,
         filter: &'a str,

@@ -1,6 +1,9 @@
 //! Timed pushes: one computation for all subscribers of a subject.
 //!
-//! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes know which others have one. So they agree on the one that calls the worker, and need no election and no stored state. A node whose subscribers have all lost their permission or their credentials has no timer, and withdraws its interest so that another node takes over.
+//! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes
+//! know which others have one. So they agree on the one that calls the worker, and need no election
+//! and no stored state. A node whose subscribers have all lost their permission or their
+//! credentials has no timer, and withdraws its interest so that another node takes over.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -39,7 +42,9 @@ impl Drop for PendingTick<'_> {
 }
 
 impl SubjectRouter {
-    /// Starts the push timer of a subscription's subject, if that belongs to a timed service and has none yet. Such a timer periodically calls a worker and sends the result to all subscribers. Returns false only if the user has too many timers.
+    /// Starts the push timer of a subscription's subject, if that belongs to a timed service and
+    /// has none yet. Such a timer periodically calls a worker and sends the result to all
+    /// subscribers. Returns false only if the user has too many timers.
     pub(crate) fn start_timer(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -76,7 +81,8 @@ impl SubjectRouter {
             last_value: None.into(),
         });
 
-        // The first node with subscribers ticks at once. Any other gets the last value from a node that has it.
+        // The first node with subscribers ticks at once. Any other gets the last value from a node
+        // that has it.
         let is_first = table
             .subject_tree
             .with_exact_filter(filter)
@@ -106,7 +112,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Rechecks after a change of ACLs or users which push timers still have a permitted subscriber, with [`SubjectRouter::reauthorize_timer`].
+    /// Rechecks after a change of ACLs or users which push timers still have a permitted
+    /// subscriber, with [`SubjectRouter::reauthorize_timer`].
     pub(crate) fn reauthorize_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
             table.timers.contains_key(*filter) || !table.local_interests.contains_key(interest)
@@ -122,9 +129,12 @@ impl SubjectRouter {
         }
     }
 
-    /// Checks again whether this node should run the timer of the subject `filter`. Such a timer belongs to a periodic service: it calls a worker, and sends the result to the subscribers.
+    /// Checks again whether this node should run the timer of the subject `filter`. Such a timer
+    /// belongs to a periodic service: it calls a worker, and sends the result to the subscribers.
     ///
-    /// If no local subscriber may read the subject any more, the timer stops. The node also withdraws its interest (its subscription as other nodes see it), so that one of them takes over. Both start again once a subscriber may read.
+    /// If no local subscriber may read the subject any more, the timer stops. The node also
+    /// withdraws its interest (its subscription as other nodes see it), so that one of them takes
+    /// over. Both start again once a subscriber may read.
     pub(crate) fn reauthorize_timer(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -178,7 +188,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the timers of periodic services in line with the service declarations. Each subject with local subscribers has one, which calls a worker and sends them the result.
+    /// Brings the timers of periodic services in line with the service declarations. Each subject
+    /// with local subscribers has one, which calls a worker and sends them the result.
     ///
     /// Restarts a timer whose declaration has changed, and starts those of new services.
     pub(crate) fn reconcile_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
@@ -200,7 +211,8 @@ impl SubjectRouter {
         self.reauthorize_timers(table);
     }
 
-    /// Delivers the last result of a timed service, which calls a worker periodically, to a new subscription. So that need not wait for the next period.
+    /// Delivers the last result of a timed service, which calls a worker periodically, to a new
+    /// subscription. So that need not wait for the next period.
     pub(crate) fn deliver_last_value(
         &self,
         table: &RoutingTable,
@@ -216,7 +228,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends the last result of a timed service, which calls a worker periodically, to another node. `interest` is that node's first subscription for the subject, which so need not wait for the next period. Members of a queue group are the workers, and get no results.
+    /// Sends the last result of a timed service, which calls a worker periodically, to another
+    /// node. `interest` is that node's first subscription for the subject, which so need not wait
+    /// for the next period. Members of a queue group are the workers, and get no results.
     pub(crate) fn send_last_value(
         &self,
         table: &RoutingTable,
@@ -231,14 +245,16 @@ impl SubjectRouter {
         }
     }
 
-    /// Delivers the result of a timed service's periodic call to the local subscribers outside of queue groups. Keeps it for later subscribers too, unless it is too large.
+    /// Delivers the result of a timed service's periodic call to the local subscribers outside of
+    /// queue groups. Keeps it for later subscribers too, unless it is too large.
     pub(crate) fn deliver_tick_result(
         &self,
         table: &RoutingTable,
         message: Message<'_>,
         batch: &mut DeliveryBatch,
     ) {
-        // The lock is held during the delivery, so that an older value from another node cannot be delivered after this one.
+        // The lock is held during the delivery, so that an older value from another node cannot be
+        // delivered after this one.
         let mut last_value = table
             .timers
             .get(message.subject)
@@ -257,7 +273,9 @@ impl SubjectRouter {
         );
     }
 
-    /// Takes over the last result of a timed service (one that calls a worker periodically) from another node, and delivers it to the local subscribers of exactly that subject. Does nothing if this node has a result already, which may be newer.
+    /// Takes over the last result of a timed service (one that calls a worker periodically) from
+    /// another node, and delivers it to the local subscribers of exactly that subject. Does nothing
+    /// if this node has a result already, which may be newer.
     pub(crate) fn adopt_last_value(
         &self,
         table: &RoutingTable,
@@ -282,7 +300,9 @@ impl SubjectRouter {
         );
     }
 
-    /// Passes a worker's response to the periodic call (tick) with this `id`, which waits for it. `None` means that the worker has not received the call. A response from another connection is ignored.
+    /// Passes a worker's response to the periodic call (tick) with this `id`, which waits for it.
+    /// `None` means that the worker has not received the call. A response from another connection
+    /// is ignored.
     pub(crate) fn complete_tick(&self, worker: Peer, id: &str, response: Option<Message<'_>>) {
         let mut ticks = self.pending_ticks.lock();
         let id = id.parse().ok().filter(|id| {
@@ -295,7 +315,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Runs the push timer of a timed service's subject: in each period, one node calls a worker and sends the result to all subscribers. Missed periods are skipped.
+    /// Runs the push timer of a timed service's subject: in each period, one node calls a worker
+    /// and sends the result to all subscribers. Missed periods are skipped.
     async fn run_timer(self: Arc<SubjectRouter>, timer: Arc<PushTimer>, first_tick: FirstTick) {
         let Mode::Timed {
             every_ms,
@@ -333,7 +354,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Whether this node calls the worker for a timed service's subject: it does if its hash ranks first among the nodes with subscribers. The hash spreads the subjects over them.
+    /// Whether this node calls the worker for a timed service's subject: it does if its hash ranks
+    /// first among the nodes with subscribers. The hash spreads the subjects over them.
     pub(crate) fn owns_timer(&self, table: &RoutingTable, subject: &str) -> bool {
         let rank = |node: i32| BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, node));
         table
@@ -344,7 +366,8 @@ impl SubjectRouter {
             .all(|node| rank(node) > rank(self.node_id))
     }
 
-    /// Calls a worker for one tick of a timed service. Returns its response, or a message with an error header.
+    /// Calls a worker for one tick of a timed service. Returns its response, or a message with an
+    /// error header.
     async fn call_worker(&self, timer: &PushTimer) -> OwnedMessage {
         let failure = |code, text| OwnedMessage {
             headers: headers::error_block(code, text).into(),

@@ -1,4 +1,5 @@
-//! Workers that let calls time out and respond to none. They get no new actors while there are others, except for a probe now and then.
+//! Workers that let calls time out and respond to none. They get no new actors while there are
+//! others, except for a probe now and then.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
@@ -39,7 +40,8 @@ impl WorkerTimeouts {
         }
     }
 
-    /// Whether a worker may get a new actor. One that has timed out `TIMEOUTS_MAX` times in a row may only once per `PROBE_PERIOD`, and a true result uses that probe up.
+    /// Whether a worker may get a new actor. One that has timed out `TIMEOUTS_MAX` times in a row
+    /// may only once per `PROBE_PERIOD`, and a true result uses that probe up.
     pub(crate) fn try_assign(&self, worker: Peer, now: impl FnOnce() -> Duration) -> bool {
         if !self.has_any.load(Relaxed) {
             return true;

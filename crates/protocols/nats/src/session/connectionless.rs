@@ -66,7 +66,9 @@ struct Buffered {
 }
 
 impl MessageSink for SubscriptionBuffer {
-    /// Buffers a message for a subscriber over HTTP or the command line, and returns how full the buffer is. A buffer over its limit is dropped, and the subscription fails as a slow consumer.
+    /// Buffers a message for a subscriber over HTTP or the command line, and returns how full the
+    /// buffer is. A buffer over its limit is dropped, and the subscription fails as a slow
+    /// consumer.
     fn deliver(&self, _: &[u8], delivery: &Delivery<'_>, batch: &mut DeliveryBatch) -> BufferLevel {
         let mut buffered = self.buffered.lock();
         batch.wake_later(buffered.waker.take());
@@ -87,7 +89,8 @@ impl MessageSink for SubscriptionBuffer {
         }
 
         self.reservation.lock().force_resize(buffered.bytes);
-        // An HTTP client that has stopped reading is disconnected late, so it must not slow publishers down.
+        // An HTTP client that has stopped reading is disconnected late, so it must not slow
+        // publishers down.
         BufferLevel::from_bytes(buffered.bytes, WATCH_BYTES_MAX).min(BufferLevel::Lagging)
     }
 
@@ -108,7 +111,8 @@ impl MessageSink for SubscriptionBuffer {
 }
 
 impl BufferedSubscription {
-    /// The next messages, at least one. An error ends the subscription. Cancelling the wait loses nothing.
+    /// The next messages, at least one. An error ends the subscription. Cancelling the wait loses
+    /// nothing.
     pub async fn next(&mut self) -> Result<Vec<OwnedMessage>> {
         self.take(usize::MAX).await
     }
@@ -121,7 +125,9 @@ impl BufferedSubscription {
         Ok(messages)
     }
 
-    /// Takes messages out of the buffer until they reach `bytes_max`, and returns them with their size. Waits while the caller is throttled. Fails once its credentials are revoked, or the buffer is empty and the subscription has ended.
+    /// Takes messages out of the buffer until they reach `bytes_max`, and returns them with their
+    /// size. Waits while the caller is throttled. Fails once its credentials are revoked, or the
+    /// buffer is empty and the subscription has ended.
     fn poll_take(
         &mut self,
         context: &mut Context<'_>,
@@ -192,7 +198,9 @@ impl NatsAgent {
         Ok(subscription)
     }
 
-    /// Sends a NATS request for a caller without a connection, and waits for its reply. [`Kind::Unavailable`] means that it did not run, and [`Kind::TimedOut`] that nobody knows. Other failures come as replies with [`headers::ERROR_CODE`].
+    /// Sends a NATS request for a caller without a connection, and waits for its reply.
+    /// [`Kind::Unavailable`] means that it did not run, and [`Kind::TimedOut`] that nobody knows.
+    /// Other failures come as replies with [`headers::ERROR_CODE`].
     pub async fn request(
         &self,
         subject: &str,
@@ -243,7 +251,8 @@ impl NatsAgent {
             format_args!("No service answers on {subject}."),
         )?;
 
-        // Only the replies of actors and of stored events pass through the broker, which reserves these two codes.
+        // Only the replies of actors and of stored events pass through the broker, which reserves
+        // these two codes.
         let is_from_broker = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
         match headers::get(&headers, headers::ERROR_CODE) {
@@ -253,7 +262,8 @@ impl NatsAgent {
         }
     }
 
-    /// Publishes a message that expects no reply. If a service stores its subject in a topic, it is on disk when this returns.
+    /// Publishes a message that expects no reply. If a service stores its subject in a topic, it is
+    /// on disk when this returns.
     pub async fn publish(
         &self,
         subject: &str,
@@ -308,7 +318,8 @@ impl NatsAgent {
         Ok((self.subscribe_locally(&subject).await?, subject))
     }
 
-    /// Subscribes to a filter through a temporary connection, without waiting until other nodes know that.
+    /// Subscribes to a filter through a temporary connection, without waiting until other nodes
+    /// know that.
     async fn subscribe_locally(&self, filter: &str) -> Result<BufferedSubscription> {
         let buffer = Arc::new(SubscriptionBuffer {
             buffered: Mutex::default(),
@@ -329,7 +340,8 @@ impl NatsAgent {
         })
     }
 
-    /// Converts the rejection of a publish or a subscription into an error for HTTP and the command line. `action` names the permission that it needed.
+    /// Converts the rejection of a publish or a subscription into an error for HTTP and the command
+    /// line. `action` names the permission that it needed.
     fn to_gateway_error(&self, error: OperationError, action: &str, subject: &str) -> Error {
         match error {
             OperationError::Invalid => Kind::Invalid.error(

@@ -4,7 +4,8 @@ pub(super) const PREFACE_LEN: usize = 24;
 pub(super) const FRAME_HEAD_LEN: usize = 9;
 pub(super) const HEADERS: u8 = 1;
 
-/// The header's name, preceded by its length. That length is the byte of a line feed, which no header value may contain.
+/// The header's name, preceded by its length. That length is the byte of a line feed, which no
+/// header value may contain.
 pub(super) const AUTHORITY_NAME: &[u8] = b"\x0a:authority";
 
 /// Follows the frames of HTTP/2.
@@ -35,7 +36,8 @@ impl Scanner {
         }
     }
 
-    /// Scans the next bytes of an HTTP/2 connection, and overwrites the value of every `:authority` header in them. A frame may span several calls.
+    /// Scans the next bytes of an HTTP/2 connection, and overwrites the value of every `:authority`
+    /// header in them. A frame may span several calls.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
         while let Some(payload) = bytes.split_off_mut(..self.payload_remaining.min(bytes.len())) {
             self.payload_remaining -= payload.len();
@@ -59,7 +61,9 @@ impl Scanner {
 }
 
 impl ScanState {
-    /// Advances the search for the `:authority` header by one byte of an HPACK (HTTP/2 header compression) block. The states match the header's name, read the length of its value, and then overwrite each byte of that value with `x`.
+    /// Advances the search for the `:authority` header by one byte of an HPACK (HTTP/2 header
+    /// compression) block. The states match the header's name, read the length of its value, and
+    /// then overwrite each byte of that value with `x`.
     ///
     /// Some gRPC clients send an authority that the HTTP library would reject.
     fn advance(self, byte: &mut u8) -> ScanState {

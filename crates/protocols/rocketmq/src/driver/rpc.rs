@@ -1,4 +1,5 @@
-//! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new variants go to the end.
+//! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new
+//! variants go to the end.
 
 use futures_util::future::BoxFuture;
 use gateway::link::{self, Effect};
@@ -108,7 +109,8 @@ pub trait NotificationSink: Send + Sync {
 
 /// A front end whose producers can tell how a transaction has ended.
 pub trait TransactionChecker: Send + Sync {
-    /// Sends a transaction check for a half message to a producer on this node that passes `filter`. Returns whether there was one.
+    /// Sends a transaction check for a half message to a producer on this node that passes
+    /// `filter`. Returns whether there was one.
     fn send_check<'a>(
         &'a self,
         topic: &'a str,

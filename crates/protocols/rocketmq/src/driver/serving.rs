@@ -1,4 +1,5 @@
-//! Handles the requests of other nodes: at the leader of a partition, the coordinator of a group, or the node of a client.
+//! Handles the requests of other nodes: at the leader of a partition, the coordinator of a group,
+//! or the node of a client.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -24,7 +25,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Handles a RocketMQ request from a node of the cluster, as group coordinator, partition leader or host of a client's connection.
+    /// Handles a RocketMQ request from a node of the cluster, as group coordinator, partition
+    /// leader or host of a client's connection.
     pub(crate) async fn handle_node_request(
         self: Arc<Driver>,
         request: NodeRequest,
@@ -42,7 +44,8 @@ impl Driver {
                             .await?,
                     ))
                 };
-                // The messages count against the memory for reads that are relayed to the sending node.
+                // The messages count against the memory for reads that are relayed to the sending
+                // node.
                 self.internal_client
                     .router
                     .response_pools()
@@ -61,7 +64,8 @@ impl Driver {
         })
     }
 
-    /// Sends a transaction check for a half (uncommitted) message to a producer on this node, through the gRPC or the Remoting listener. Fails if there is none.
+    /// Sends a transaction check for a half (uncommitted) message to a producer on this node,
+    /// through the gRPC or the Remoting listener. Fails if there is none.
     pub(crate) async fn handle_check_request(
         self: Arc<Driver>,
         CheckRequest {
@@ -89,7 +93,8 @@ impl Driver {
         Err(unavailable("no producer"))
     }
 
-    /// Passes a membership, lock or commit request of a classic RocketMQ consumer group to this node's group coordinator. Rewords its errors for RocketMQ's clients.
+    /// Passes a membership, lock or commit request of a classic RocketMQ consumer group to this
+    /// node's group coordinator. Rewords its errors for RocketMQ's clients.
     async fn call_member_list(
         &self,
         group: Arc<str>,
@@ -117,10 +122,12 @@ impl Driver {
             })
     }
 
-    /// The log start offset, the last stable offset and the size of a partition that this node leads.
+    /// The log start offset, the last stable offset and the size of a partition that this node
+    /// leads.
     async fn partition_bounds(&self, topic_partition: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.internal_client.leader_partition(&topic_partition)?;
-        // A new leader may not know yet how far its log is committed, and would report too low an end.
+        // A new leader may not know yet how far its log is committed, and would report too low an
+        // end.
         Kind::Unavailable.ensure(
             partition.is_high_watermark_current(),
             "the new leader is not ready",

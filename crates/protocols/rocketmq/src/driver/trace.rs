@@ -80,7 +80,8 @@ impl Trace {
         (Trace { node, queue }, receiver)
     }
 
-    /// Queues an event for RocketMQ's message trace, if tracing is on. Drops it if the queue is full, so that no request waits for tracing.
+    /// Queues an event for RocketMQ's message trace, if tracing is on. Drops it if the queue is
+    /// full, so that no request waits for tracing.
     pub(crate) fn record(&self, event: &TraceEvent<'_>) {
         // Events about the trace topic itself are left out, and so are those with an oversized id.
         if self.node.config().rocketmq.traces
@@ -125,7 +126,8 @@ pub(crate) async fn write_trace_events(
     }
 }
 
-/// Appends a batch to the trace topic, in the partition that this node's id maps to. Creates the topic, with three days of retention, if necessary.
+/// Appends a batch to the trace topic, in the partition that this node's id maps to. Creates the
+/// topic, with three days of retention, if necessary.
 async fn append_trace_batch(internal_client: &InternalClient, batch: &BatchBuilder) -> Result<()> {
     let node = internal_client.node();
     if internal_client.topic(TRACE_TOPIC).is_err() {

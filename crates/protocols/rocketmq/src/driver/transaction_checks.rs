@@ -1,7 +1,8 @@
 //! Asks producers about transactions that have not ended.
 //!
-//! The leader of a partition looks on all nodes for a producer of the topic that is authenticated as the sender. A check counts only if it
-//! has reached one. So during an outage of the producers, no message is moved to a dead-letter topic for a day.
+//! The leader of a partition looks on all nodes for a producer of the topic that is authenticated
+//! as the sender. A check counts only if it has reached one. So during an outage of the producers,
+//! no message is moved to a dead-letter topic for a day.
 
 use super::rpc::{CheckRequest, ProducerFilter};
 use super::serving::Driver;
@@ -39,7 +40,8 @@ pub(crate) struct TransactionChecks {
     pub driver: Arc<Driver>,
 }
 
-/// Periodically starts a task for each partition with open RocketMQ transactions whose producers are due to be asked for the outcome. A partition has at most one such task.
+/// Periodically starts a task for each partition with open RocketMQ transactions whose producers
+/// are due to be asked for the outcome. A partition has at most one such task.
 pub(crate) async fn run_transaction_checks(checks: Arc<TransactionChecks>) {
     let mut tasks = JoinSet::new();
     let mut running_tasks = HashMap::<_, AbortHandle>::new();
@@ -74,9 +76,11 @@ pub(crate) async fn run_transaction_checks(checks: Arc<TransactionChecks>) {
 }
 
 impl TransactionChecks {
-    /// Asks producers for the outcome of each open RocketMQ transaction in a partition whose next check is due. Each transaction is one uncommitted (half) message.
+    /// Asks producers for the outcome of each open RocketMQ transaction in a partition whose next
+    /// check is due. Each transaction is one uncommitted (half) message.
     ///
-    /// Then stores which checks count towards a transaction's limit, under the time of its next check. After a failure, the transactions are due again one interval later.
+    /// Then stores which checks count towards a transaction's limit, under the time of its next
+    /// check. After a failure, the transactions are due again one interval later.
     async fn check_due_transactions(
         self: Arc<TransactionChecks>,
         partition: Arc<Partition>,
@@ -109,9 +113,11 @@ impl TransactionChecks {
         }
     }
 
-    /// Asks a producer on any node whether to commit `half_message`, the message of an open transaction. After `CHECKS_MAX` checks, moves the message to a dead-letter topic instead.
+    /// Asks a producer on any node whether to commit `half_message`, the message of an open
+    /// transaction. After `CHECKS_MAX` checks, moves the message to a dead-letter topic instead.
     ///
-    /// Returns whether this counts as a check: a producer was reached, or the message is older than `UNATTENDED_MS_MAX`.
+    /// Returns whether this counts as a check: a producer was reached, or the message is older than
+    /// `UNATTENDED_MS_MAX`.
     async fn check_transaction(
         &self,
         partition: &Arc<Partition>,
@@ -163,7 +169,9 @@ impl TransactionChecks {
         let first = self.node.env.random.next_u64() as usize % nodes.len().max(1);
         nodes.rotate_left(first);
 
-        // Producers without a transaction checker ignore the check, and those with one may be stuck. So every second check prefers producers that are known to have one, and the others go to any producer.
+        // Producers without a transaction checker ignore the check, and those with one may be
+        // stuck. So every second check prefers producers that are known to have one, and the others
+        // go to any producer.
         let preferred = if check_count % 2 == 0 {
             ProducerFilter::WithChecker
         } else {

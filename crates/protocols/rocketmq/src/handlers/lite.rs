@@ -1,4 +1,5 @@
-//! SyncLiteSubscription. A lite topic is the records of one key, which a group reads as a keyed queue.
+//! SyncLiteSubscription. A lite topic is the records of one key, which a group reads as a keyed
+//! queue.
 //!
 //! Only the session has the set of a client. The client sends all of it again every 30 seconds.
 
@@ -26,7 +27,9 @@ const CLEAR: i32 = 3;
 const POLICY_FIRST: i32 = 1;
 const POLICY_END: i32 = 2;
 
-/// Handles SyncLiteSubscription: changes the set of lite topics that the caller reads in a group. A lite topic is the records of one key in a topic. For added ones, this first moves the group to the requested start.
+/// Handles SyncLiteSubscription: changes the set of lite topics that the caller reads in a group. A
+/// lite topic is the records of one key in a topic. For added ones, this first moves the group to
+/// the requested start.
 pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let group = call.authorized_group(&request.group)?;
     let topic = call.authorized_topic(&request.topic, Action::Read)?;
@@ -84,9 +87,12 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     Ok(())
 }
 
-/// Returns a watch on the lite topics that the caller subscribes to, or `None` for an ordinary consumer. A lite topic is a sub-topic: the records with one key.
+/// Returns a watch on the lite topics that the caller subscribes to, or `None` for an ordinary
+/// consumer. A lite topic is a sub-topic: the records with one key.
 ///
-/// A receive request does not say which kind of consumer sends it. The client's settings do, but after a failover they may arrive later. Until then, the group's stored "reads by key" flag decides. So a lite consumer never gets the messages of other lite topics.
+/// A receive request does not say which kind of consumer sends it. The client's settings do, but
+/// after a failover they may arrive later. Until then, the group's stored "reads by key" flag
+/// decides. So a lite consumer never gets the messages of other lite topics.
 pub(super) async fn watch_lite_topics(
     call: &Call,
     group: &Arc<str>,
@@ -112,7 +118,8 @@ fn check_lite_topic_count(count: usize) -> Result<()> {
     )
 }
 
-/// Parses where a new subscription to a lite topic (the records of one key) begins. `None` if the group continues from its stored position.
+/// Parses where a new subscription to a lite topic (the records of one key) begins. `None` if the
+/// group continues from its stored position.
 fn parse_start(requested: &LiteStart) -> Result<Option<KeySeekTarget>> {
     Ok(Some(match *requested {
         LiteStart {

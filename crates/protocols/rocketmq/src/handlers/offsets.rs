@@ -28,7 +28,8 @@ pub(crate) async fn get_offset(call: &Call, request: GroupOffsetRequest) -> Resu
     })
 }
 
-/// Handles QueryOffset, RocketMQ's ListOffsets: returns a partition's start offset, its end offset, or the offset at a time.
+/// Handles QueryOffset, RocketMQ's ListOffsets: returns a partition's start offset, its end offset,
+/// or the offset at a time.
 pub(crate) async fn query_offset(
     call: &Call,
     request: QueryOffsetRequest,
@@ -48,7 +49,8 @@ pub(crate) async fn query_offset(
     })
 }
 
-/// Resolves a RocketMQ queue to its topic and partition, and checks the caller's permission for `action` on the topic.
+/// Resolves a RocketMQ queue to its topic and partition, and checks the caller's permission for
+/// `action` on the topic.
 fn authorized_partition(
     call: &Call,
     queue: &QueueName,

@@ -1,4 +1,5 @@
-//! EndTransaction and RecallMessage: a producer decides about a message that consumers cannot see yet.
+//! EndTransaction and RecallMessage: a producer decides about a message that consumers cannot see
+//! yet.
 
 use broker::access::Action;
 use gateway::ProducerDecision;
@@ -12,7 +13,8 @@ use crate::status::{Code, Result};
 const COMMIT: i32 = 1;
 const ROLLBACK: i32 = 2;
 
-/// Handles EndTransaction: commits or rolls back the half (uncommitted) message that a transaction id names. Any other resolution leaves it pending.
+/// Handles EndTransaction: commits or rolls back the half (uncommitted) message that a transaction
+/// id names. Any other resolution leaves it pending.
 pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest) -> Result<()> {
     let topic = call
         .authorized_topic(&request.topic, Action::Write)?

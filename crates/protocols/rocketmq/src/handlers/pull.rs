@@ -9,7 +9,8 @@ use crate::message::{MessageGroupKeys, to_message};
 use crate::proto::{PullRequest, PullResponse};
 use crate::status::{Code, Result, Status};
 
-/// Handles PullMessage: reads a queue (a partition) from an offset, with long polling. Returns the response stream: a status, each message, and the next offset.
+/// Handles PullMessage: reads a queue (a partition) from an offset, with long polling. Returns the
+/// response stream: a status, each message, and the next offset.
 pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<PullResponse>> {
     let PullRequest { queue, offset, .. } = request;
     call.authorized_group(&request.group)?;

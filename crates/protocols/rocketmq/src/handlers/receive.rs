@@ -1,7 +1,8 @@
-//! ReceiveMessage. It ignores the queue that the client names, and takes from any partition of the topic.
+//! ReceiveMessage. It ignores the queue that the client names, and takes from any partition of the
+//! topic.
 //!
-//! The handler waits at all leaders at once, but leases at one after the other. So it never holds messages that
-//! it does not deliver.
+//! The handler waits at all leaders at once, but leases at one after the other. So it never holds
+//! messages that it does not deliver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
 use crate::sessions::table::{AutoRenewedLease, ReceiveAttempt};
 use crate::status::{Code, Result, Status};
 
-/// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
+/// How long a leader may take for a lease, and how long a wait goes without looking for new
+/// leaders.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a wait that ended for nothing.
@@ -48,7 +50,9 @@ struct ValidatedReceive<'a> {
 
 type LeasedMessages = Option<(ReceiveAttempt, Vec<StoredRecord>)>;
 
-/// Handles ReceiveMessage. A retried request gets the messages of its earlier attempt again. Otherwise this leases new messages, which hides them from the group's other consumers for a time.
+/// Handles ReceiveMessage. A retried request gets the messages of its earlier attempt again.
+/// Otherwise this leases new messages, which hides them from the group's other consumers for a
+/// time.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
     let receive = ValidatedReceive::new(call, &request).await?;
     call.agent
@@ -70,7 +74,9 @@ pub(super) fn validate_batch_size(requested: i32) -> Result<usize> {
 }
 
 impl<'a> ValidatedReceive<'a> {
-    /// Checks the permissions and limits of a ReceiveMessage request, and combines it with the settings of its group. The *invisible duration* is how long delivered messages stay hidden from other consumers.
+    /// Checks the permissions and limits of a ReceiveMessage request, and combines it with the
+    /// settings of its group. The *invisible duration* is how long delivered messages stay hidden
+    /// from other consumers.
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<ValidatedReceive<'a>> {
         let group = call.authorized_group(&request.group)?;
         let topic = call.authorized_topic(&request.queue.topic, Action::Read)?;
@@ -105,7 +111,9 @@ impl<'a> ValidatedReceive<'a> {
         })
     }
 
-    /// If the client is retrying a ReceiveMessage whose response was lost, fetches again the messages that the first attempt has leased (locked for this consumer). `None` if there are none. A leader that fails or times out counts as having none.
+    /// If the client is retrying a ReceiveMessage whose response was lost, fetches again the
+    /// messages that the first attempt has leased (locked for this consumer). `None` if there are
+    /// none. A leader that fails or times out counts as having none.
     async fn replay_earlier_attempt(&self) -> Result<LeasedMessages> {
         let replays = self.earlier_attempts()?.into_iter().map(async |attempt| {
             let request =
@@ -127,9 +135,11 @@ impl<'a> ValidatedReceive<'a> {
             .find(|(_, messages)| !messages.is_empty()))
     }
 
-    /// The token that identifies the owner of this request's leases, the temporary locks on the messages that it delivers.
+    /// The token that identifies the owner of this request's leases, the temporary locks on the
+    /// messages that it delivers.
     ///
-    /// It is a hash of the client's attempt id, so that a retry finds the same leases at any node. Without an attempt id it is random.
+    /// It is a hash of the client's attempt id, so that a retry finds the same leases at any node.
+    /// Without an attempt id it is random.
     fn lease_token(&self) -> i64 {
         let agent = &self.call.agent;
         let bits = match self.request.attempt_id.as_str() {
@@ -145,11 +155,14 @@ impl<'a> ValidatedReceive<'a> {
                 )
             }
         };
-        // The token must be positive. The shift keeps it far from overflowing, because each extension of a lease increments it.
+        // The token must be positive. The shift keeps it far from overflowing, because each
+        // extension of a lease increments it.
         1 + (bits >> 2).cast_signed()
     }
 
-    /// Returns the earlier ReceiveMessage attempts that this request may be a retry of, as it has the same attempt id. Their messages are still leased (locked) for this consumer, and can be delivered again.
+    /// Returns the earlier ReceiveMessage attempts that this request may be a retry of, as it has
+    /// the same attempt id. Their messages are still leased (locked) for this consumer, and can be
+    /// delivered again.
     ///
     /// Also records the consumer's filter in its session, for admin tools.
     fn earlier_attempts(&self) -> Result<Vec<ReceiveAttempt>> {
@@ -191,7 +204,8 @@ impl<'a> ValidatedReceive<'a> {
             .filter(|attempt| attempt.id == self.request.attempt_id)
             .cloned();
         if let Some(attempt) = &attempt {
-            // Stop renewing these leases. If the replay fails, no consumer has the messages, and their leases must expire.
+            // Stop renewing these leases. If the replay fails, no consumer has the messages, and
+            // their leases must expire.
             session
                 .auto_renewed_leases
                 .retain(|receipt, _| receipt.token != attempt.token);
@@ -199,7 +213,8 @@ impl<'a> ValidatedReceive<'a> {
         Ok(attempt.into_iter().collect())
     }
 
-    /// Leases messages for the consumer. While there are none, waits at all partition leaders. Returns `None` when the long poll ends.
+    /// Leases messages for the consumer. While there are none, waits at all partition leaders.
+    /// Returns `None` when the long poll ends.
     async fn long_poll(&self) -> Result<LeasedMessages> {
         let server = &self.call.server;
         let wait = self
@@ -222,7 +237,8 @@ impl<'a> ValidatedReceive<'a> {
                 return Ok(Some(leased));
             }
 
-            // Hold no delivery memory while waiting. If the lease was denied memory, wait for that first.
+            // Hold no delivery memory while waiting. If the lease was denied memory, wait for that
+            // first.
             reservation.force_resize(0);
             if reservation.is_pending() {
                 match timeout(
@@ -269,9 +285,12 @@ impl<'a> ValidatedReceive<'a> {
         }
     }
 
-    /// Groups the topic's partitions by leader, in the order in which to read them. Partitions without a leader are skipped.
+    /// Groups the topic's partitions by leader, in the order in which to read them. Partitions
+    /// without a leader are skipped.
     ///
-    /// For a group that consumes by priority, a higher partition holds a higher priority, and comes first. Other groups begin at a random partition. `lite_topics` limits the reads to these record keys.
+    /// For a group that consumes by priority, a higher partition holds a higher priority, and comes
+    /// first. Other groups begin at a random partition. `lite_topics` limits the reads to these
+    /// record keys.
     fn partitions_by_leader(
         &self,
         lite_topics: Option<&LiteTopics>,
@@ -316,7 +335,9 @@ impl<'a> ValidatedReceive<'a> {
         Ok(sources)
     }
 
-    /// Asks one partition leader after the other to lease (lock) messages for this consumer, and returns the first that are found. Returns an error only if no leader had any. Unavailable leaders are skipped.
+    /// Asks one partition leader after the other to lease (lock) messages for this consumer, and
+    /// returns the first that are found. Returns an error only if no leader had any. Unavailable
+    /// leaders are skipped.
     async fn lease_from_leaders(
         &self,
         sources: &[(NodeId, LeaseSource)],
@@ -368,7 +389,9 @@ impl<'a> ValidatedReceive<'a> {
         outcome
     }
 
-    /// Builds the response stream for leased messages: a status, each message with its receipt handle, and the delivery time. Records in the session which leases the broker has to renew, and the attempt, in case the client retries.
+    /// Builds the response stream for leased messages: a status, each message with its receipt
+    /// handle, and the delivery time. Records in the session which leases the broker has to renew,
+    /// and the attempt, in case the client retries.
     fn build_responses(
         &self,
         attempt: ReceiveAttempt,
@@ -415,7 +438,8 @@ impl<'a> ValidatedReceive<'a> {
                 },
             };
 
-            // If the session's limit leaves no entry to track the renewal, the consumer has only the time of the first lease.
+            // If the session's limit leaves no entry to track the renewal, the consumer has only
+            // the time of the first lease.
             if request.auto_renew
                 && let Ok(_item) = call.reserve_session_entries(1)
             {

@@ -1,7 +1,7 @@
 //! QueryRoute and QueryAssignment.
 //!
-//! The cluster appears as one broker, at the addresses that the client has used. So a route is right behind any
-//! address translation, and a failover does not change it.
+//! The cluster appears as one broker, at the addresses that the client has used. So a route is
+//! right behind any address translation, and a failover does not change it.
 
 use broker::access::Action;
 use bytes::Bytes;
@@ -21,7 +21,8 @@ const READ_WRITE: i32 = 4;
 /// Every queue of a route repeats the addresses.
 const ENDPOINTS_BYTES_MAX: usize = 1_024;
 
-/// Handles QueryRoute, RocketMQ's Metadata request, with one queue for each partition. Creates a missing topic if automatic creation is on.
+/// Handles QueryRoute, RocketMQ's Metadata request, with one queue for each partition. Creates a
+/// missing topic if automatic creation is on.
 pub(crate) async fn query_route(call: &Call, request: RouteRequest) -> Result<RouteResponse> {
     let name = call.authorized_topic_name(&request.topic, Action::Describe)?;
     let queue = route_entry(&request.topic, request.endpoints)?;
@@ -46,7 +47,8 @@ pub(crate) async fn query_route(call: &Call, request: RouteRequest) -> Result<Ro
     })
 }
 
-/// Handles QueryAssignment. Every consumer gets the same single queue, which stands for all partitions.
+/// Handles QueryAssignment. Every consumer gets the same single queue, which stands for all
+/// partitions.
 pub(crate) async fn query_assignment(
     call: &Call,
     request: AssignmentRequest,
@@ -60,7 +62,8 @@ pub(crate) async fn query_assignment(
     })
 }
 
-/// Builds the route entry of a topic. It points at the endpoints that the client has used, so it is right behind any address translation. Its queue id is -1, which stands for all partitions.
+/// Builds the route entry of a topic. It points at the endpoints that the client has used, so it is
+/// right behind any address translation. Its queue id is -1, which stands for all partitions.
 fn route_entry(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
     Code::BadAccessPoint.ensure(
         (1..=ENDPOINTS_BYTES_MAX).contains(&endpoints.len()),
@@ -78,7 +81,8 @@ fn route_entry(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
     })
 }
 
-/// Creates the missing topic `name`, which the client calls `requested`. A failure is reported as a topic that does not exist, except for a missing permission.
+/// Creates the missing topic `name`, which the client calls `requested`. A failure is reported as a
+/// topic that does not exist, except for a missing permission.
 async fn auto_create_topic(call: &Call, name: &str, requested: &Name) -> Result<()> {
     let created = if requested.name.starts_with(DEAD_LETTER_PREFIX) {
         call.agent.create_dead_letter_topic(name).await

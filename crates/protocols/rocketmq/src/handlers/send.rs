@@ -1,4 +1,5 @@
-//! SendMessage. The broker chooses the partition, because clients hash message groups in different ways.
+//! SendMessage. The broker chooses the partition, because clients hash message groups in different
+//! ways.
 //!
 //! The messages of a request are stored one after the other. Official clients send only one.
 
@@ -15,7 +16,8 @@ use crate::message::{MessageKind, to_batch};
 use crate::proto::{Message, SendRequest, SendResponse, SendResultEntry, Time, count_messages};
 use crate::status::{Code, Result, Status};
 
-/// Handles SendMessage: stores the messages one after another. Returns the overall status, and a result for each message.
+/// Handles SendMessage: stores the messages one after another. Returns the overall status, and a
+/// result for each message.
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
     Code::BadRequest.ensure(!request.messages.is_empty(), "the request has no message")?;
     let mut entries = Vec::new();
@@ -43,7 +45,9 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
     ))
 }
 
-/// Appends one message to its topic. A transactional (half) or delayed message stays invisible to consumers for now. Returns the offset, and the handle with which the producer ends the transaction or recalls the message.
+/// Appends one message to its topic. A transactional (half) or delayed message stays invisible to
+/// consumers for now. Returns the offset, and the handle with which the producer ends the
+/// transaction or recalls the message.
 async fn store_message(call: &Call, message: &Message) -> Result<SendResultEntry> {
     let topic = call.authorized_topic(&message.topic, Action::Write)?;
     let now_ms = call.server.gateway.env().clock.latest_ms();
@@ -114,7 +118,8 @@ async fn store_message(call: &Call, message: &Message) -> Result<SendResultEntry
     })
 }
 
-/// Chooses the partition for a message: by its key, by its priority, or else by a hash of the current time, skipping partitions without a leader.
+/// Chooses the partition for a message: by its key, by its priority, or else by a hash of the
+/// current time, skipping partitions without a leader.
 fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i32 {
     let partition_count = topic.partitions.len().max(1);
     let to_i32 = |index| i32::try_from(index).unwrap_or(0);
@@ -126,7 +131,8 @@ fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i
         // Each priority has its own partition, and the last one takes all higher priorities.
         MessageKind::Priority(priority) => to_i32(priority.min(partition_count - 1)),
         MessageKind::Normal | MessageKind::Delayed(_) | MessageKind::Transactional => {
-            // Hashing the time sends the messages of one millisecond to the same partition, where they can share a batch.
+            // Hashing the time sends the messages of one millisecond to the same partition, where
+            // they can share a batch.
             let first = client::partition_for_key(&now_ms.to_le_bytes(), partition_count);
             let has_leader = |index: &i32| {
                 topic
@@ -141,9 +147,11 @@ fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i
     }
 }
 
-/// Rejects an encoded SendMessage request with so many messages or properties that decoding it would take too much memory.
+/// Rejects an encoded SendMessage request with so many messages or properties that decoding it
+/// would take too much memory.
 pub(crate) fn check_decoded_size(request: &[u8]) -> Result<()> {
-    // On average, a message of a full batch may have an eighth of the most headers that a record can have.
+    // On average, a message of a full batch may have an eighth of the most headers that a record
+    // can have.
     const FIELDS_MAX: usize = BATCH_MAX * HEADERS_MAX / 8;
     let is_within_limits =
         count_messages(request, FIELDS_MAX).is_some_and(|count| count <= BATCH_MAX);

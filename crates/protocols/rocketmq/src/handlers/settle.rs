@@ -1,4 +1,5 @@
-//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue. Each responds once its effect is stored.
+//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue. Each responds once its
+//! effect is stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ struct AckContext<'a> {
     topic: Arc<str>,
 }
 
-/// Acknowledges the messages of a request concurrently. Returns the overall status, and a result for each message.
+/// Acknowledges the messages of a request concurrently. Returns the overall status, and a result
+/// for each message.
 pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Status, AckResponse)> {
     Code::BadRequest.ensure(
         request.entries.len() <= BATCH_MAX,
@@ -67,7 +69,8 @@ pub(crate) async fn forward_to_dead_letter_queue(
         .await
 }
 
-/// Changes how long a received message stays invisible to other consumers. Clients adopt the response's receipt handle even after a failure, so a failure returns the old handle.
+/// Changes how long a received message stays invisible to other consumers. Clients adopt the
+/// response's receipt handle even after a failure, so a failure returns the old handle.
 pub(crate) async fn change_invisibility(
     call: &Call,
     request: InvisibilityRequest,
@@ -79,9 +82,11 @@ pub(crate) async fn change_invisibility(
     Ok((status, InvisibilityResponse { receipt_handle }))
 }
 
-/// Changes how long a received message stays invisible to other consumers (its lease), and returns its new receipt.
+/// Changes how long a received message stays invisible to other consumers (its lease), and returns
+/// its new receipt.
 ///
-/// A push consumer uses this to ask for a later retry of a failed message, which then waits at least the group's retry delay.
+/// A push consumer uses this to ask for a later retry of a failed message, which then waits at
+/// least the group's retry delay.
 async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     let context = AckContext::new(call, &request.group, &request.topic)?;
     let receipt = Receipt::parse(&request.receipt_handle)?;
@@ -92,11 +97,13 @@ async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Rece
         "the longest invisible duration is 12 hours",
     )?;
 
-    // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
+    // A push consumer makes this call only after a failure. Some misread the policy, and ask for no
+    // delay.
     let disposition = match receipt.push_deliveries {
         // A suspension does not use up a delivery attempt.
         _ if request.suspends => Disposition::Suspend(requested_duration),
-        // The receipt has a delivery count only for a push consumer. Any other consumer gets what it asks for.
+        // The receipt has a delivery count only for a push consumer. Any other consumer gets what
+        // it asks for.
         ..=0 => Disposition::Postpone(requested_duration),
         // The attempts are used up, so release the message at once for the dead-letter topic.
         failed_deliveries
@@ -138,7 +145,8 @@ impl<'a> AckContext<'a> {
         })
     }
 
-    /// Acknowledges, rejects or postpones the message with a receipt handle. Also stops renewing its lease, and records a trace event.
+    /// Acknowledges, rejects or postpones the message with a receipt handle. Also stops renewing
+    /// its lease, and records a trace event.
     async fn settle(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
         let AckContext { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;

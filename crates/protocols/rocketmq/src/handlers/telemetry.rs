@@ -1,4 +1,5 @@
-//! Telemetry: a client reports its settings and gets the broker's. A producer also gets its transaction checks here.
+//! Telemetry: a client reports its settings and gets the broker's. A producer also gets its
+//! transaction checks here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,8 @@ struct TelemetryStream {
     commands: mpsc::Receiver<Vec<u8>>,
 }
 
-/// Opens a client's telemetry stream, on which it exchanges settings with the broker and gets transaction checks. It replaces the client's earlier stream.
+/// Opens a client's telemetry stream, on which it exchanges settings with the broker and gets
+/// transaction checks. It replaces the client's earlier stream.
 pub(crate) fn handle(call: Result<Call>, input: RequestReader) -> Response {
     match call.and_then(|call| Ok((call.touch_session()?, call))) {
         Err(status) => to_grpc_status(status).into_http(),
@@ -72,7 +74,8 @@ fn to_grpc_status(status: Status) -> tonic::Status {
 }
 
 impl TelemetryStream {
-    /// Waits for the next command to the client: a transaction check, or the response to its settings. `None` ends the stream.
+    /// Waits for the next command to the client: a transaction check, or the response to its
+    /// settings. `None` ends the stream.
     async fn next_command(&mut self) -> std::result::Result<Option<Vec<u8>>, tonic::Status> {
         loop {
             let report = tokio::select! {
@@ -98,7 +101,8 @@ impl TelemetryStream {
     }
 }
 
-/// When its stream ends, a client is probably gone. So its session counts as dead until the next heartbeat.
+/// When its stream ends, a client is probably gone. So its session counts as dead until the next
+/// heartbeat.
 impl Drop for TelemetryStream {
     fn drop(&mut self) {
         // A newer stream of the client closes the channel of this one.
@@ -108,12 +112,14 @@ impl Drop for TelemetryStream {
     }
 }
 
-/// Handles a client's report on the telemetry stream. If it carries the client's settings, returns the broker's settings for that client. `None` for any other report.
+/// Handles a client's report on the telemetry stream. If it carries the client's settings, returns
+/// the broker's settings for that client. `None` for any other report.
 fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     let Some(client_settings) = decode::<Report>(report)?.settings else {
         return Ok(None);
     };
-    // The stream outlives the check of its signature, so the credentials may have been revoked since.
+    // The stream outlives the check of its signature, so the credentials may have been revoked
+    // since.
     Code::Unauthorized.ensure(
         call.server
             .gateway
@@ -140,7 +146,8 @@ fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     }))
 }
 
-/// Builds the retry policy and size limit for a producer. Also records its topics, so that it can get transaction checks for them.
+/// Builds the retry policy and size limit for a producer. Also records its topics, so that it can
+/// get transaction checks for them.
 fn producer_settings(call: &Call, publishing: Publishing) -> Result<Settings> {
     for name in &publishing.topics {
         // One forbidden topic must not stop the checks of the others. A send reports it.
@@ -170,9 +177,11 @@ fn producer_settings(call: &Call, publishing: Publishing) -> Result<Settings> {
     })
 }
 
-/// Builds the settings that the broker sends to a gRPC consumer: its retry policy and receive options, from the settings of its group.
+/// Builds the settings that the broker sends to a gRPC consumer: its retry policy and receive
+/// options, from the settings of its group.
 ///
-/// The retry delays go as a list to clients that understand one, and as an exponential backoff to the others.
+/// The retry delays go as a list to clients that understand one, and as an exponential backoff to
+/// the others.
 fn consumer_settings(call: &Call, subscription: Subscription) -> Result<Settings> {
     let settings = call
         .server

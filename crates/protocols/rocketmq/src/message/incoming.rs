@@ -29,7 +29,8 @@ pub(crate) enum MessageKind<'a> {
 }
 
 impl MessageKind<'_> {
-    /// Derives the type of a message from its system properties. A message for a lite topic (a sub-topic, stored as the record key) can have no other type.
+    /// Derives the type of a message from its system properties. A message for a lite topic (a
+    /// sub-topic, stored as the record key) can have no other type.
     fn from_properties(system: &SystemProperties, now_ms: i64) -> Result<MessageKind<'_>> {
         match (
             MessageKind::without_lite_topic(system, now_ms)?,
@@ -46,7 +47,9 @@ impl MessageKind<'_> {
         }
     }
 
-    /// Derives the type of a RocketMQ message from its system properties: normal, transactional, ordered, delayed or with a priority. Fails if they ask for more than one type. The caller handles the remaining type, a message for a lite topic (a sub-topic).
+    /// Derives the type of a RocketMQ message from its system properties: normal, transactional,
+    /// ordered, delayed or with a priority. Fails if they ask for more than one type. The caller
+    /// handles the remaining type, a message for a lite topic (a sub-topic).
     fn without_lite_topic(system: &SystemProperties, now_ms: i64) -> Result<MessageKind<'_>> {
         let group = system
             .message_group
@@ -86,7 +89,9 @@ impl MessageKind<'_> {
     }
 }
 
-/// Validates a producer's message, and encodes it as a Kafka batch of one record, with its properties as headers. Also returns its type. `sender` is `None` on a broker without authentication.
+/// Validates a producer's message, and encodes it as a Kafka batch of one record, with its
+/// properties as headers. Also returns its type. `sender` is `None` on a broker without
+/// authentication.
 pub(crate) fn to_batch<'a>(
     message: &'a Message,
     sender: Option<&Caller>,

@@ -26,7 +26,9 @@ pub(crate) enum MessageGroupKeys {
     All,
 }
 
-/// Converts a stored Kafka record to a RocketMQ gRPC message for a consumer. Known headers become system properties, and the others user properties. `client_topic` is the client's name of `topic`.
+/// Converts a stored Kafka record to a RocketMQ gRPC message for a consumer. Known headers become
+/// system properties, and the others user properties. `client_topic` is the client's name of
+/// `topic`.
 pub(crate) fn to_message(
     stored: &StoredRecord,
     topic: &str,

@@ -1,4 +1,5 @@
-//! Requests with random damage: each is refused, or its message comes back from its record as it was.
+//! Requests with random damage: each is refused, or its message comes back from its record as it
+//! was.
 
 use gateway::StoredRecord;
 use proptest::prelude::*;

@@ -1,5 +1,5 @@
-//! Requests and responses. A unary response lacks its status here: that is field 1 of all of them, and
-//! [`crate::dispatch`] puts it in front.
+//! Requests and responses. A unary response lacks its status here: that is field 1 of all of them,
+//! and [`crate::dispatch`] puts it in front.
 
 use bytes::Bytes;
 

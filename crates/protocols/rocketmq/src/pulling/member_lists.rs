@@ -16,7 +16,8 @@ use crate::driver::rpc::{NodeReply, NodeRequest, Notification};
 use crate::limits::TELL_WAIT;
 
 impl RocketAgent {
-    /// Fails unless the caller may read a topic as a group. The permission on the group covers its retry topic.
+    /// Fails unless the caller may read a topic as a group. The permission on the group covers its
+    /// retry topic.
     pub fn authorize_pull(&self, group: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(group))?;
         if topic == retry_topic_of(group) {
@@ -26,7 +27,9 @@ impl RocketAgent {
         }
     }
 
-    /// Checks the ACLs for a membership, queue lock or offset commit request of a classic RocketMQ consumer group, and sends it to the group's coordinator. If the membership changes, all consumers are told to rebalance.
+    /// Checks the ACLs for a membership, queue lock or offset commit request of a classic RocketMQ
+    /// consumer group, and sends it to the group's coordinator. If the membership changes, all
+    /// consumers are told to rebalance.
     ///
     /// Filters of topics that the caller may not see are dropped in both directions.
     pub async fn call_coordinator(
@@ -77,7 +80,8 @@ impl RocketAgent {
         response.filters.retain(|(topic, _)| {
             may_read(topic) || self.is_allowed(Action::Describe, Resource::topic(topic))
         });
-        // A guest is a gRPC consumer that is listed only for admin tools, so it causes no rebalance.
+        // A guest is a gRPC consumer that is listed only for admin tools, so it causes no
+        // rebalance.
         if response.is_changed && !is_guest {
             let agent = self.clone();
             let notification = Notification::MembersChanged(group.clone(), response.fingerprint);
@@ -87,7 +91,8 @@ impl RocketAgent {
         Ok(response)
     }
 
-    /// Returns a classic consumer group's committed offset in a partition, or `None` if it has none.
+    /// Returns a classic consumer group's committed offset in a partition, or `None` if it has
+    /// none.
     pub async fn committed_pull_offset(
         &self,
         group: &Arc<str>,
@@ -108,7 +113,8 @@ impl RocketAgent {
         }
     }
 
-    /// Resets the committed offsets of a group, and makes its running consumers continue from there.
+    /// Resets the committed offsets of a group, and makes its running consumers continue from
+    /// there.
     pub async fn reset_group_offsets(
         &self,
         group: &Arc<str>,
@@ -130,7 +136,8 @@ impl RocketAgent {
         Ok(())
     }
 
-    /// Delivers a reply of RocketMQ's request-reply messaging to the requester's connection on `node`. Fails if that connection is gone or cannot take it.
+    /// Delivers a reply of RocketMQ's request-reply messaging to the requester's connection on
+    /// `node`. Fails if that connection is gone or cannot take it.
     ///
     /// No ACL applies: the connection id is random, and only the consumers of the request know it.
     pub async fn send_reply(&self, node: NodeId, connection_id: u64, bytes: Bytes) -> Result<()> {
@@ -146,7 +153,8 @@ impl RocketAgent {
         )
     }
 
-    /// Sends a notification about a consumer group to all live nodes, which pass it on to their clients.
+    /// Sends a notification about a consumer group to all live nodes, which pass it on to their
+    /// clients.
     async fn notify_all_nodes(&self, notification: Notification) {
         let nodes: Vec<_> = self
             .gateway()

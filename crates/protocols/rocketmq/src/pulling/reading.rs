@@ -11,7 +11,9 @@ use super::retries::{RETRY_PREFIX, RetryInfo};
 use crate::driver::rpc::{NodeReply, NodeRequest, PartitionBounds};
 
 impl RocketAgent {
-    /// Fetches messages from a partition's leader, within the caller's ACLs, fetch quota and the memory for deliveries. Commits nothing. `timeout` is the time allowed in addition to the pull's own wait.
+    /// Fetches messages from a partition's leader, within the caller's ACLs, fetch quota and the
+    /// memory for deliveries. Commits nothing. `timeout` is the time allowed in addition to the
+    /// pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, timeout: Duration) -> Result<PullResult> {
         let topic_partition = pull.topic_partition.clone();
         let long_poll_time = pull.wait;
@@ -62,9 +64,12 @@ impl RocketAgent {
         Ok(pulled)
     }
 
-    /// Truncates the messages pulled from a group's retry topic, which holds copies of failed messages from several topics. They end before the first one whose original topic the caller may not read. Fails if that is the very first.
+    /// Truncates the messages pulled from a group's retry topic, which holds copies of failed
+    /// messages from several topics. They end before the first one whose original topic the caller
+    /// may not read. Fails if that is the very first.
     ///
-    /// The permission on a group must not reveal the topics that its other members read. Such a message is not skipped, because the group would then lose it.
+    /// The permission on a group must not reveal the topics that its other members read. Such a
+    /// message is not skipped, because the group would then lose it.
     fn truncate_at_forbidden_retry(&self, pulled: &mut PullResult) -> Result<()> {
         let forbidden = pulled
             .messages

@@ -1,7 +1,7 @@
 //! Stores a failed message for another attempt, or as a dead letter.
 //!
-//! The permission to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
-//! first needed.
+//! The permission to read as a group covers both topics, unless an ACL denies writing to them. The
+//! broker creates them when they are first needed.
 
 use crate::agent::RocketAgent;
 use std::fmt;
@@ -27,7 +27,8 @@ pub fn retry_topic_of(group: &str) -> String {
     [RETRY_PREFIX, group].concat()
 }
 
-/// A failed message: how often it has failed, and where it was first stored. As a text, it is the value of the header `rocketmq.retry`.
+/// A failed message: how often it has failed, and where it was first stored. As a text, it is the
+/// value of the header `rocketmq.retry`.
 #[derive(Clone, Debug)]
 pub struct RetryInfo {
     /// The failed deliveries so far.
@@ -43,7 +44,8 @@ pub struct RetryInfo {
 }
 
 impl RetryInfo {
-    /// Parses the value of the header `rocketmq.retry`: the failure count, the original topic, partition and offset, and the client's name of that topic. `None` if it is malformed.
+    /// Parses the value of the header `rocketmq.retry`: the failure count, the original topic,
+    /// partition and offset, and the client's name of that topic. `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<RetryInfo> {
         let mut words = text.split(' ');
@@ -71,7 +73,9 @@ impl fmt::Display for RetryInfo {
 }
 
 impl RocketAgent {
-    /// Appends a failed message to the retry topic of a group, and returns its offset. `batch` holds the message, with a delay before its next delivery. `retry` says where it came from. Creates the topic if necessary.
+    /// Appends a failed message to the retry topic of a group, and returns its offset. `batch`
+    /// holds the message, with a delay before its next delivery. `retry` says where it came from.
+    /// Creates the topic if necessary.
     pub async fn store_retry(
         &self,
         group: &str,
@@ -118,7 +122,8 @@ impl RocketAgent {
             .await
     }
 
-    /// Writes a message whose retries are used up to the dead-letter topic of a group. Creates that topic if necessary. Returns the offset.
+    /// Writes a message whose retries are used up to the dead-letter topic of a group. Creates that
+    /// topic if necessary. Returns the offset.
     pub async fn store_dead_letter(
         &self,
         group: &str,
@@ -140,7 +145,8 @@ impl RocketAgent {
             .leases
             .dead_letter_topic
             .clone();
-        // Ignore the group's own choice of topic if it would leak records to a user who may not read the source.
+        // Ignore the group's own choice of topic if it would leak records to a user who may not
+        // read the source.
         let configured_topic = configured_topic.filter(|target| {
             !broker::security::AccessDecision::dead_letters_leak_source(
                 &gateway.config().security,
@@ -181,7 +187,9 @@ impl RocketAgent {
             now,
             bytes_max,
         );
-        // The broker's stamp is a header that vouches for the record's origin, and lets a redrive copy it back there. Without an offset, a consumer has supplied the message. A redrive must not take it to a topic that this consumer could not write to.
+        // The broker's stamp is a header that vouches for the record's origin, and lets a redrive
+        // copy it back there. Without an offset, a consumer has supplied the message. A redrive
+        // must not take it to a topic that this consumer could not write to.
         let is_from_source = *offset >= 0;
         let is_from_writer =
             retry.is_from_caller && self.is_allowed(Action::Write, Resource::topic(source_topic));
@@ -228,7 +236,8 @@ impl RocketAgent {
         )
     }
 
-    /// Creates a group's retry topic, with one partition and delayed delivery. It succeeds if the topic exists already.
+    /// Creates a group's retry topic, with one partition and delayed delivery. It succeeds if the
+    /// topic exists already.
     async fn create_retry_topic(&self, name: &str) -> Result<()> {
         let bytes_max = RETRY_BYTES_MAX.to_string();
         let configs = [
@@ -271,7 +280,8 @@ impl RocketAgent {
         .await
     }
 
-    /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's produce quota. Returns its offset.
+    /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's
+    /// produce quota. Returns its offset.
     async fn append_with_quota(
         &self,
         topic_partition: (&TopicImage, i32),

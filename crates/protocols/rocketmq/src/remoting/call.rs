@@ -1,6 +1,7 @@
 //! One request: who makes it, its deadline, its fields, and which topics and groups it may use.
 //!
-//! A handler gets the name of a topic or a group only from here. A caller without the permission learns nothing else about it.
+//! A handler gets the name of a topic or a group only from here. A caller without the permission
+//! learns nothing else about it.
 
 use crate::agent::RocketAgent;
 use std::str::FromStr;
@@ -47,7 +48,8 @@ impl AuthorizedTopic {
         })
     }
 
-    /// The number of queues (partitions) that clients see. A retry topic always has one, even before it exists.
+    /// The number of queues (partitions) that clients see. A retry topic always has one, even
+    /// before it exists.
     pub(crate) fn queue_count(&self) -> Result<usize> {
         if self.is_retry {
             Ok(1)
@@ -60,7 +62,8 @@ impl AuthorizedTopic {
         }
     }
 
-    /// Converts a queue id, RocketMQ's partition index, to a topic and partition. Fails if the topic has no such queue.
+    /// Converts a queue id, RocketMQ's partition index, to a topic and partition. Fails if the
+    /// topic has no such queue.
     pub(crate) fn partition(&self, queue_id: i32) -> Result<TopicAndPartition> {
         let count = self.queue_count()?;
         Code::Failed.ensure(
@@ -127,14 +130,17 @@ impl Call {
         })
     }
 
-    /// Translates a client's group name to the broker's, and checks the caller's permission for `action`.
+    /// Translates a client's group name to the broker's, and checks the caller's permission for
+    /// `action`.
     pub(crate) fn authorized_group(&self, client_name: &str, action: Action) -> Result<Arc<str>> {
         let name = to_broker_group_name(client_name)?;
         self.authorize(action, Resource::group(&name))?;
         Ok(name.into())
     }
 
-    /// Looks up a topic by the client's name of it, and checks the caller's permission for `action`. The topic need not exist. For a group's retry topic, the permission on that group counts.
+    /// Looks up a topic by the client's name of it, and checks the caller's permission for
+    /// `action`. The topic need not exist. For a group's retry topic, the permission on that group
+    /// counts.
     pub(crate) fn authorized_topic(
         &self,
         client_name: &str,
@@ -143,7 +149,8 @@ impl Call {
         let name = to_broker_topic_name(self.gateway(), client_name)?;
         let group = name.strip_prefix(crate::pulling::retries::RETRY_PREFIX);
         match group {
-            // Consumers write their failed messages to the retry topic, so reading as the group suffices.
+            // Consumers write their failed messages to the retry topic, so reading as the group
+            // suffices.
             Some(group) if action == Action::Write => {
                 self.authorize(Action::Read, Resource::group(group))?;
             }
@@ -162,7 +169,8 @@ impl Call {
         })
     }
 
-    /// Resolves the request's fields `topic` and `queueId` to a partition, and checks the caller's permission for `action`.
+    /// Resolves the request's fields `topic` and `queueId` to a partition, and checks the caller's
+    /// permission for `action`.
     pub(crate) fn authorized_partition(
         &self,
         action: Action,
@@ -192,7 +200,8 @@ pub(crate) fn to_broker_group_name(client_name: &str) -> Result<String> {
     Ok(name)
 }
 
-/// Validates a client's topic name, and translates it to the broker's. `%RETRY%<group>` and `%DLQ%<group>` stand for a group's retry and dead-letter topics. It checks no permission.
+/// Validates a client's topic name, and translates it to the broker's. `%RETRY%<group>` and
+/// `%DLQ%<group>` stand for a group's retry and dead-letter topics. It checks no permission.
 pub(crate) fn to_broker_topic_name(gateway: &Gateway, client_name: &str) -> Result<String> {
     Code::Illegal.ensure_within_limit(
         client_name.len() <= TOPIC_BYTES_MAX,
@@ -215,7 +224,8 @@ pub(crate) fn to_broker_topic_name(gateway: &Gateway, client_name: &str) -> Resu
     Ok(name)
 }
 
-/// Converts the broker's name of a topic to the one that RocketMQ clients use, with `%RETRY%` or `%DLQ%` for a group's retry or dead-letter topic.
+/// Converts the broker's name of a topic to the one that RocketMQ clients use, with `%RETRY%` or
+/// `%DLQ%` for a group's retry or dead-letter topic.
 pub(crate) fn to_client_topic_name(gateway: &Gateway, name: &str) -> String {
     let prefixes = [
         (

@@ -1,6 +1,8 @@
-//! What a node remembers of its connections: the groups of each, its positions in its queues, and a registry of all.
+//! What a node remembers of its connections: the groups of each, its positions in its queues, and a
+//! registry of all.
 //!
-//! Losing it loses no message. The client repeats all of it with its next heartbeat and its next commits.
+//! Losing it loses no message. The client repeats all of it with its next heartbeat and its next
+//! commits.
 //!
 //! Lock order: the state of a client, then the registry.
 
@@ -102,7 +104,8 @@ pub(crate) struct Membership {
     /// The client has asked for locks, so it consumes in order.
     pub is_orderly: bool,
     pub last_heartbeat: Duration,
-    /// The fingerprint of the group's members when the client was last told. `None` until the coordinator has this member.
+    /// The fingerprint of the group's members when the client was last told. `None` until the
+    /// coordinator has this member.
     pub members_hash: Option<u64>,
     pub reservation: StateReservation,
     pub _registry_entry: RegistryEntry,
@@ -126,7 +129,8 @@ pub(crate) struct Cursor {
     pub is_flushed: bool,
     /// The offset that the group was reset to, until the client shows that it has followed.
     pub pending_reset: Option<i64>,
-    /// The offset before a reset forwards. A lite pull consumer commits it until it gets a new message.
+    /// The offset before a reset forwards. A lite pull consumer commits it until it gets a new
+    /// message.
     offset_before_reset: Option<i64>,
     /// The topic that the offsets belong to.
     pub topic_id: Option<TopicId>,
@@ -134,7 +138,8 @@ pub(crate) struct Cursor {
     pub initial_truncation_epoch: i32,
     /// The last such epoch that a pull was checked against.
     pub checked_truncation_epoch: i32,
-    /// The partition was truncated while the client read it, so its offsets may be those of other messages.
+    /// The partition was truncated while the client read it, so its offsets may be those of other
+    /// messages.
     pub may_have_diverged: bool,
     pub last_pull_at: Option<Duration>,
     pub last_used_at: Duration,
@@ -143,7 +148,8 @@ pub(crate) struct Cursor {
 }
 
 impl Client {
-    /// Creates the state of a new Remoting connection. Also returns the receiver of the requests that the broker sends to this client.
+    /// Creates the state of a new Remoting connection. Also returns the receiver of the requests
+    /// that the broker sends to this client.
     pub(crate) fn new(
         registry: Arc<ClientRegistry>,
         listener_address: Arc<Endpoint>,
@@ -168,9 +174,11 @@ impl Client {
         (Arc::new(client), receiver)
     }
 
-    /// Writes the response to a request, unless the request is one-way. Only the connection's task may call this.
+    /// Writes the response to a request, unless the request is one-way. Only the connection's task
+    /// may call this.
     pub(crate) fn respond(&self, request_head: RequestHead, outcome: Result<Frame>) {
-        // Some clients misread an error as a valid response. They get none, time out and retry. `NotFound` is a valid response.
+        // Some clients misread an error as a valid response. They get none, time out and retry.
+        // `NotFound` is a valid response.
         let is_suppressed = request_head.suppresses_errors
             && outcome
                 .as_ref()
@@ -197,7 +205,8 @@ impl Client {
         .await;
     }
 
-    /// Holds a response until the connection's write buffer has space, and then returns it. Its memory is charged to the connection and the node meanwhile.
+    /// Holds a response until the connection's write buffer has space, and then returns it. Its
+    /// memory is charged to the connection and the node meanwhile.
     ///
     /// Without that memory, the response is dropped, and this returns `None` after the same wait.
     pub(crate) async fn hold_until_writable(&self, response: Frame) -> Option<Frame> {
@@ -237,7 +246,8 @@ impl Client {
             .is_ok()
     }
 
-    /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's memory budget. Returns false if there is no memory for it.
+    /// Sends the client a reply to one of its request messages, from any task. The reply counts
+    /// against the node's memory budget. Returns false if there is no memory for it.
     pub(crate) fn send_reply(&self, frame: &[u8]) -> bool {
         let is_first = self.unsent_byte_permits.available_permits() == UNSENT_BYTES_MAX;
         let counted = self
@@ -249,7 +259,9 @@ impl Client {
         counted.is_some_and(|frame| self.send_request(frame))
     }
 
-    /// Reserves `bytes` of memory for state about this client, within the limits of the connection, the user and the node. The limits count items of `ITEM_BYTES` each, and a reservation takes at least one.
+    /// Reserves `bytes` of memory for state about this client, within the limits of the connection,
+    /// the user and the node. The limits count items of `ITEM_BYTES` each, and a reservation takes
+    /// at least one.
     pub(crate) fn reserve_state(
         &self,
         agent: &RocketAgent,
@@ -280,7 +292,9 @@ impl Client {
 
     /// Reserves memory for a pull, RocketMQ's fetch request, which may long-poll.
     ///
-    /// A connection with little state, fewer than `FREE_ITEMS` entries for its groups, queues and pulls, gets an empty reservation. So ordinary consumers go on while the node's memory budget is used up.
+    /// A connection with little state, fewer than `FREE_ITEMS` entries for its groups, queues and
+    /// pulls, gets an empty reservation. So ordinary consumers go on while the node's memory budget
+    /// is used up.
     pub(crate) fn reserve_pull_memory(
         &self,
         agent: &RocketAgent,
@@ -297,7 +311,8 @@ impl Client {
             .limit_error("waiting pulls have used up their part of queued.max.request.bytes"))
     }
 
-    /// Registers or refreshes the client as a member of a producer group, so that it can get that group's transaction checks.
+    /// Registers or refreshes the client as a member of a producer group, so that it can get that
+    /// group's transaction checks.
     pub(crate) fn register_producer(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
@@ -329,7 +344,9 @@ impl Client {
         Ok(())
     }
 
-    /// Runs `update` on the cursor, this client's position in a partition for one group, and creates the cursor if necessary. Before that, it detects whether the topic was recreated or its log was truncated. Permissions must have been checked before.
+    /// Runs `update` on the cursor, this client's position in a partition for one group, and
+    /// creates the cursor if necessary. Before that, it detects whether the topic was recreated or
+    /// its log was truncated. Permissions must have been checked before.
     pub(crate) fn with_cursor<T>(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
@@ -402,7 +419,8 @@ impl Client {
         Ok(outcome)
     }
 
-    /// Tells the client to rebalance if the hash of its group's members differs from the one that it was last told of.
+    /// Tells the client to rebalance if the hash of its group's members differs from the one that
+    /// it was last told of.
     pub(crate) fn notify_if_members_changed(&self, group: &str, members_hash: u64) {
         if let Some(membership) = self.state.lock().groups.get_mut(group)
             && membership.members_hash.replace(members_hash) != Some(members_hash)
@@ -415,7 +433,8 @@ impl Client {
         }
     }
 
-    /// Applies an offset reset of a group to this client's cursors, and wakes its waiting pulls. The next pull of each partition sends the client to the new offset.
+    /// Applies an offset reset of a group to this client's cursors, and wakes its waiting pulls.
+    /// The next pull of each partition sends the client to the new offset.
     pub(crate) fn reset_offsets(&self, group: &Arc<str>, offsets: &[(TopicAndPartition, i64)]) {
         let mut state = self.state.lock();
         for (topic_partition, offset) in offsets {
@@ -432,9 +451,11 @@ impl Client {
 }
 
 impl Cursor {
-    /// Moves a consumer's position in a partition to `offset`, after an offset reset. The next pull redirects the client there.
+    /// Moves a consumer's position in a partition to `offset`, after an offset reset. The next pull
+    /// redirects the client there.
     ///
-    /// The offset is marked as unflushed, so that it is sent to the coordinator again. A commit of the old offset may have overtaken the reset there.
+    /// The offset is marked as unflushed, so that it is sent to the coordinator again. A commit of
+    /// the old offset may have overtaken the reset there.
     pub(crate) fn reset_to(&mut self, offset: i64) {
         self.offset_before_reset = self.committed.filter(|committed| *committed < offset);
         self.pending_reset = Some(offset);
@@ -444,14 +465,16 @@ impl Cursor {
 
     /// Records a client's offset commit, to be flushed to the coordinator later.
     ///
-    /// A stale commit is ignored: one made before the client has followed an offset reset, which takes older clients 10 seconds, or one that may predate a truncation of the log.
+    /// A stale commit is ignored: one made before the client has followed an offset reset, which
+    /// takes older clients 10 seconds, or one that may predate a truncation of the log.
     pub(crate) fn commit(&mut self, offset: i64) {
         // A commit of the new offset shows that the client has followed the reset.
         if self.pending_reset == Some(offset) {
             self.pending_reset = None;
         }
 
-        // After a reset forwards, some consumers keep committing their old offset until they get a new message.
+        // After a reset forwards, some consumers keep committing their old offset until they get a
+        // new message.
         let is_stale = self.pending_reset.is_some()
             || self.may_have_diverged
             || self.offset_before_reset == Some(offset);
@@ -506,7 +529,8 @@ impl Drop for RegistryEntry {
 }
 
 impl ClientRegistry {
-    /// Creates the empty registry of a node's Remoting connections. Messages that are read ahead for consumers may take up to an eighth of the node's memory budget.
+    /// Creates the empty registry of a node's Remoting connections. Messages that are read ahead
+    /// for consumers may take up to an eighth of the node's memory budget.
     pub(crate) fn new(gateway: Arc<Gateway>) -> ClientRegistry {
         let read_ahead_bytes =
             READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
@@ -527,7 +551,8 @@ impl ClientRegistry {
         self.gateway.env().clock.monotonic()
     }
 
-    /// Registers a client under a role until the result is dropped. A client must not be registered twice in one role.
+    /// Registers a client under a role until the result is dropped. A client must not be registered
+    /// twice in one role.
     pub(crate) fn register(
         self: &Arc<ClientRegistry>,
         client: &Arc<Client>,

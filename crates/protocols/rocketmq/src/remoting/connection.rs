@@ -1,6 +1,8 @@
-//! One connection: splits frames, authenticates their callers, and drives all its requests in one task.
+//! One connection: splits frames, authenticates their callers, and drives all its requests in one
+//! task.
 //!
-//! When the peer has gone, the requests that it has sent are still carried out. One-way requests rely on that.
+//! When the peer has gone, the requests that it has sent are still carried out. One-way requests
+//! rely on that.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -77,7 +79,8 @@ struct ClientConnection {
     /// The agent of the last request.
     agent: Option<Arc<RocketAgent>>,
     received_frames: VecDeque<ReceivedFrame>,
-    /// The check of a signature. A wrong one is rejected after a pause, and holds up the requests behind it.
+    /// The check of a signature. A wrong one is rejected after a pause, and holds up the requests
+    /// behind it.
     pending_authentication: Option<BoxFuture<'static, AuthenticatedRequest>>,
     running_requests: RunningRequests,
     broker_requests: mpsc::UnboundedReceiver<BrokerRequest>,
@@ -86,7 +89,8 @@ struct ClientConnection {
     flush_timer: Option<Timer>,
 }
 
-/// Serves a connection of RocketMQ's Remoting protocol until it ends. Then finishes its requests, flushes its committed offsets and leaves its groups.
+/// Serves a connection of RocketMQ's Remoting protocol until it ends. Then finishes its requests,
+/// flushes its committed offsets and leaves its groups.
 pub(crate) async fn serve(
     registry: Arc<ClientRegistry>,
     listener_address: Arc<Endpoint>,
@@ -148,7 +152,8 @@ impl DuplexProtocol for ClientConnection {
         }
     }
 
-    /// Moves the next complete frame from the input to the queue of received frames. Returns whether there was one. An error closes the connection.
+    /// Moves the next complete frame from the input to the queue of received frames. Returns
+    /// whether there was one. An error closes the connection.
     fn take_frame(&mut self, input: &mut InputBuffer) -> std::result::Result<bool, CloseReason> {
         // Once a user has authenticated, the input buffer counts against that user's memory quota.
         if let Some(quota_owner) = self.quota_owner.take() {
@@ -201,7 +206,8 @@ impl DuplexProtocol for ClientConnection {
         )
     }
 
-    /// Drives the connection's requests, writes the broker's own requests to the client, and runs the timers. An error closes the connection.
+    /// Drives the connection's requests, writes the broker's own requests to the client, and runs
+    /// the timers. An error closes the connection.
     fn poll_work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         self.drive_requests(context)?;
         self.check_login(context)?;
@@ -227,7 +233,8 @@ impl DuplexProtocol for ClientConnection {
 }
 
 impl ClientConnection {
-    /// Starts the received requests while there is memory for them, and polls the running ones. Repeats if that has freed memory.
+    /// Starts the received requests while there is memory for them, and polls the running ones.
+    /// Repeats if that has freed memory.
     fn drive_requests(
         &mut self,
         context: &mut Context<'_>,
@@ -248,7 +255,8 @@ impl ClientConnection {
         }
     }
 
-    /// Starts a request, or rejects it if its signature was wrong. Fails if the user has too many connections.
+    /// Starts a request, or rejects it if its signature was wrong. Fails if the user has too many
+    /// connections.
     fn start_request(
         &mut self,
         authenticated: AuthenticatedRequest,
@@ -292,7 +300,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Decodes the next frame and authenticates it by its signature. `None` if no frame waits, or while a signature is being checked.
+    /// Decodes the next frame and authenticates it by its signature. `None` if no frame waits, or
+    /// while a signature is being checked.
     fn next_request(
         &mut self,
         context: &mut Context<'_>,
@@ -350,7 +359,9 @@ impl ClientConnection {
         }
     }
 
-    /// Marks the connection as authenticated, and returns the agent that runs operations with the caller's permissions. Reuses the last agent if it belongs to the same user and is still valid.
+    /// Marks the connection as authenticated, and returns the agent that runs operations with the
+    /// caller's permissions. Reuses the last agent if it belongs to the same user and is still
+    /// valid.
     ///
     /// The agent's client id is the client's address, because a send names no other.
     fn agent_for_caller(&mut self, caller: Caller) -> Arc<RocketAgent> {
@@ -370,7 +381,8 @@ impl ClientConnection {
         agent.clone()
     }
 
-    /// Flushes the client's committed offsets and renews its group memberships, each when its timer is due.
+    /// Flushes the client's committed offsets and renews its group memberships, each when its timer
+    /// is due.
     fn run_timers(&mut self, context: &mut Context<'_>) {
         let state = self.client.state.lock();
         let has_unflushed_offsets = state.has_unflushed_offsets;
@@ -379,7 +391,8 @@ impl ClientConnection {
             || !state.reader_entries.is_empty();
         drop(state);
 
-        // A flush is a request about groups, and those run one at a time. So its timer runs only while none is queued.
+        // A flush is a request about groups, and those run one at a time. So its timer runs only
+        // while none is queued.
         let can_flush = has_unflushed_offsets && self.running_requests.has_no_group_requests();
         if has_lasted(
             &mut self.flush_timer,
@@ -405,7 +418,9 @@ impl ClientConnection {
         }
     }
 
-    /// Drives the remaining requests after the peer has gone, because one-way requests such as commits still have to take effect. Drops its pulls, whose messages nobody would get. Ready once all requests have ended.
+    /// Drives the remaining requests after the peer has gone, because one-way requests such as
+    /// commits still have to take effect. Drops its pulls, whose messages nobody would get. Ready
+    /// once all requests have ended.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // Nothing behind a malformed frame counts.
         if self.drive_requests(context).is_err() {

@@ -1,7 +1,7 @@
 //! Finds the handler of a request, and decides how it is scheduled.
 //!
-//! Requests about groups run one at a time, in the order of their arrival. A commit is one-way, and the unlock or the leave behind it must
-//! not overtake it.
+//! Requests about groups run one at a time, in the order of their arrival. A commit is one-way, and
+//! the unlock or the leave behind it must not overtake it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ impl RunningRequests {
         self.group_requests.push_back(work.boxed());
     }
 
-    /// Polls the connection's running requests, and removes those that have finished. Requests about groups run one at a time, in the order of their arrival.
+    /// Polls the connection's running requests, and removes those that have finished. Requests
+    /// about groups run one at a time, in the order of their arrival.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         self.send_queues.poll(context);
         while self
@@ -85,9 +86,11 @@ impl RunningRequests {
         }
     }
 
-    /// Starts the handler for a request's code. Sends keep their order for each partition, requests about groups run one at a time, and all others run concurrently.
+    /// Starts the handler for a request's code. Sends keep their order for each partition, requests
+    /// about groups run one at a time, and all others run concurrently.
     fn try_start(&mut self, call: Call, memory: RequestMemory) -> Result<()> {
-        /// Makes a handler a task of the connection, which holds the memory of its request until it has responded.
+        /// Makes a handler a task of the connection, which holds the memory of its request until it
+        /// has responded.
         macro_rules! run {
             ($memory:expr, $handler:path $(, $argument:expr)*) => {{
                 Box::pin(async move {
@@ -174,7 +177,9 @@ impl RunningRequests {
         Ok(())
     }
 
-    /// Decodes a send request, and queues it behind the earlier sends to its partition, to be batched with them. A transactional (half) message or a consumer's retry is stored by itself instead.
+    /// Decodes a send request, and queues it behind the earlier sends to its partition, to be
+    /// batched with them. A transactional (half) message or a consumer's retry is stored by itself
+    /// instead.
     fn start_send(&mut self, mut call: Call, mut frame_memory: RequestMemory) -> Result<()> {
         let message = incoming::decode_send(&call)?;
         // Only the converted batch is needed from here on, so free the frame and count the batch.

@@ -1,6 +1,7 @@
 //! The response codes, and how the gateway's errors map to them.
 //!
-//! Codes 10 to 12 would say that a message is stored but not safe. Clients raise no error for them, so they never occur.
+//! Codes 10 to 12 would say that a message is stored but not safe. Clients raise no error for them,
+//! so they never occur.
 
 use std::fmt::Display;
 
@@ -115,12 +116,15 @@ impl From<gateway::Error> for RemotingError {
     }
 }
 
-/// Whether the client would mistake an error response to this request for a valid one. It then gets no response, since a timeout makes it try again.
+/// Whether the client would mistake an error response to this request for a valid one. It then gets
+/// no response, since a timeout makes it try again.
 pub(crate) fn client_misreads_errors(request: &Request) -> bool {
     match (request.language, request.code) {
-        // Before 5.0, Java's client takes a failed offset query for "no committed offset", and skips its backlog.
+        // Before 5.0, Java's client takes a failed offset query for "no committed offset", and
+        // skips its backlog.
         ("JAVA", request_code::QUERY_CONSUMER_OFFSET) => request.version < VERSION_5_0_0,
-        // After an error, Go's client commits past the message that it has sent back, or drops its queues.
+        // After an error, Go's client commits past the message that it has sent back, or drops its
+        // queues.
         ("GO", request_code::CONSUMER_SEND_MSG_BACK | request_code::GET_CONSUMER_LIST_BY_GROUP) => {
             true
         }

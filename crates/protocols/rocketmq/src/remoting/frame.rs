@@ -15,7 +15,8 @@ use super::limits::{FIELDS_MAX, HEADER_BYTES_MAX};
 /// The length before every frame.
 pub(crate) const PREFIX_LEN: usize = 4;
 
-/// The version that the broker reports, which is that of RocketMQ 5.0.0. Java's client rejects SQL filters with much older brokers.
+/// The version that the broker reports, which is that of RocketMQ 5.0.0. Java's client rejects SQL
+/// filters with much older brokers.
 const VERSION: i16 = 413;
 
 const RESPONSE_FLAG: i32 = 1;
@@ -77,7 +78,8 @@ impl HeaderFields {
 
     /// Returns the value of the header field `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        // A send looks up ten fields, whose names have one letter each, so compare the lengths first and then byte by byte.
+        // A send looks up ten fields, whose names have one letter each, so compare the lengths
+        // first and then byte by byte.
         let text = self.text.as_bytes();
         let name = name.as_bytes();
         let has_name = |&&[start, value_start, _]: &&[usize; 3]| {
@@ -90,7 +92,8 @@ impl HeaderFields {
             .and_then(|&[_, value_start, end]| self.text.get(value_start..end))
     }
 
-    /// Ends the field that was just appended to `text`, given where its name and its value begin. `None` if there are too many fields.
+    /// Ends the field that was just appended to `text`, given where its name and its value begin.
+    /// `None` if there are too many fields.
     fn finish_field(&mut self, name_start: usize, value_start: usize) -> Option<()> {
         (self.spans.len() < FIELDS_MAX)
             .then(|| self.spans.push([name_start, value_start, self.text.len()]))
@@ -103,7 +106,8 @@ pub(crate) fn frame_len(input: &[u8]) -> Option<usize> {
     Some(len.saturating_add(PREFIX_LEN))
 }
 
-/// Decodes a whole frame of RocketMQ's Remoting protocol: its length, the header's encoding (JSON or binary) and length, the header, and the body. `None` if it is malformed.
+/// Decodes a whole frame of RocketMQ's Remoting protocol: its length, the header's encoding (JSON
+/// or binary) and length, the header, and the body. `None` if it is malformed.
 pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     frame.try_get_u32().ok()?;
     let encoding = frame.try_get_u8().ok()?;
@@ -122,7 +126,8 @@ pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     })
 }
 
-/// Parses a header in RocketMQ's binary encoding into a request without a body. `None` if it is malformed.
+/// Parses a header in RocketMQ's binary encoding into a request without a body. `None` if it is
+/// malformed.
 fn parse_binary_header(mut header: &[u8]) -> Option<Request> {
     /// Takes a string of bytes that follows its length, which has `prefix_len` bytes.
     fn take<'a>(bytes: &mut &'a [u8], prefix_len: usize) -> Option<&'a [u8]> {
@@ -181,7 +186,8 @@ struct JsonHeader<'a> {
     fields: Option<HeaderFields>,
 }
 
-/// Parses a header in RocketMQ's JSON encoding into a request without a body. `None` if it is malformed.
+/// Parses a header in RocketMQ's JSON encoding into a request without a body. `None` if it is
+/// malformed.
 fn parse_json_header(header: &[u8]) -> Option<Request> {
     let text =
         str::from_utf8(header).map_or_else(|_| String::from_utf8_lossy(header), Cow::Borrowed);
@@ -230,7 +236,8 @@ impl<'de> Visitor<'de> for HeaderFields {
         f.write_str("fields")
     }
 
-    /// Appends each name and value of a JSON object to one shared string, which avoids an allocation for each field.
+    /// Appends each name and value of a JSON object to one shared string, which avoids an
+    /// allocation for each field.
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<HeaderFields, A::Error> {
         let mut name_start = 0;
         while map.next_key_seed(TextAppender(&mut self.text))?.is_some() {
@@ -340,7 +347,8 @@ impl Frame {
         out.into()
     }
 
-    /// Appends the frame to `out`: the two lengths, the header in the encoding of `head`, and the body.
+    /// Appends the frame to `out`: the two lengths, the header in the encoding of `head`, and the
+    /// body.
     fn write(&self, head: RequestHead, out: &mut Vec<u8>) {
         let start = out.len();
         // A placeholder for the two lengths, which are known only at the end.
@@ -363,7 +371,8 @@ impl Frame {
         }
     }
 
-    /// Appends the header in RocketMQ's binary encoding. Each field takes 6 bytes for the lengths of its name (2) and its value (4).
+    /// Appends the header in RocketMQ's binary encoding. Each field takes 6 bytes for the lengths
+    /// of its name (2) and its value (4).
     fn write_binary(&self, head: RequestHead, out: &mut Vec<u8>) {
         out.put_i16(self.code);
         // The language: Java.

@@ -27,7 +27,8 @@ fn queue_json(call: &Call, topic_partition: &TopicAndPartition) -> Value {
     json!({"brokerName": BROKER_NAME, "queueId": queue_id, "topic": to_client_topic_name(call.gateway(), topic)})
 }
 
-/// Builds an `offsetTable` response body with a value for each partition. Its keys are objects, which only Java's JSON library reads, so it is put together as text.
+/// Builds an `offsetTable` response body with a value for each partition. Its keys are objects,
+/// which only Java's JSON library reads, so it is put together as text.
 fn offset_table(call: &Call, rows: impl IntoIterator<Item = (TopicAndPartition, Value)>) -> String {
     let rows: Vec<_> = rows
         .into_iter()
@@ -36,7 +37,8 @@ fn offset_table(call: &Call, rows: impl IntoIterator<Item = (TopicAndPartition, 
     format!(r#"{{"offsetTable":{{{}}}}}"#, rows.join(","))
 }
 
-/// Runs the futures, up to `PARALLEL_MAX` at a time, and returns their results in order. Stops at the first failure.
+/// Runs the futures, up to `PARALLEL_MAX` at a time, and returns their results in order. Stops at
+/// the first failure.
 async fn run_concurrently<T>(
     futures: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {

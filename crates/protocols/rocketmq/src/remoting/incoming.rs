@@ -1,5 +1,5 @@
-//! Checks a send, and converts its messages to a batch. The headers are those that the gRPC front end writes, and
-//! those of [`super::system_headers`].
+//! Checks a send, and converts its messages to a batch. The headers are those that the gRPC front
+//! end writes, and those of [`super::system_headers`].
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ const DELAY_LEVEL_SECONDS: [i64; 18] = [
 
 pub(crate) const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
 
-/// Whether a RocketMQ message property is meant for the broker or the client library, and not for the application. No record header of this name is stored or delivered.
+/// Whether a RocketMQ message property is meant for the broker or the client library, and not for
+/// the application. No record header of this name is stored or delivered.
 pub(crate) fn is_system_property(name: &str) -> bool {
     matches!(
         name,
@@ -88,7 +89,8 @@ impl SendField {
     pub(crate) const MAX_RECONSUME_TIMES: SendField = SendField("maxReconsumeTimes", "l");
     const IS_BATCH: SendField = SendField("batch", "m");
 
-    /// The field's name in this request: the long one (`self.0`) in the first versions of the send requests, and the one-letter one (`self.1`) in later versions.
+    /// The field's name in this request: the long one (`self.0`) in the first versions of the send
+    /// requests, and the one-letter one (`self.1`) in later versions.
     pub(crate) fn name(self, call: &Call) -> &'static str {
         if matches!(
             call.request.code,
@@ -132,7 +134,8 @@ pub(crate) struct IncomingSend {
 }
 
 impl IncomingSend {
-    /// Returns the topic and the partition for the messages. Creates the topic if it is missing and automatic creation is on.
+    /// Returns the topic and the partition for the messages. Creates the topic if it is missing and
+    /// automatic creation is on.
     pub(crate) async fn resolve_partition(&self, call: &Call) -> Result<(Arc<TopicImage>, i32)> {
         let topic = match call.gateway().image().topic(&self.topic.name) {
             Some(topic) => topic.clone(),
@@ -143,7 +146,8 @@ impl IncomingSend {
         Ok((topic, self.queue_id.rem_euclid(partition_count)))
     }
 
-    /// Creates the missing topic of a send, if the broker creates topics automatically. The client proposes the number of queues.
+    /// Creates the missing topic of a send, if the broker creates topics automatically. The client
+    /// proposes the number of queues.
     async fn create_topic(&self, call: &Call) -> Result<Arc<TopicImage>> {
         let gateway = call.gateway();
         let name: &str = &self.topic.name;
@@ -174,7 +178,8 @@ impl IncomingSend {
     }
 }
 
-/// Validates a send request, decompresses its body, and converts its message or its batch of messages to a Kafka record batch.
+/// Validates a send request, decompresses its body, and converts its message or its batch of
+/// messages to a Kafka record batch.
 pub(crate) fn decode_send(call: &Call) -> Result<IncomingSend> {
     let topic = call.authorized_topic(SendField::TOPIC.value(call), Action::Write)?;
     let system_flag = SendField::SYSTEM_FLAG.parse(call)?.unwrap_or(0);
@@ -235,7 +240,8 @@ pub(crate) fn decode_send(call: &Call) -> Result<IncomingSend> {
     })
 }
 
-/// The value of a property in an encoded list of properties. If a name occurs several times, the last one counts.
+/// The value of a property in an encoded list of properties. If a name occurs several times, the
+/// last one counts.
 pub(crate) fn find_property<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
     wire::properties(properties)
         .filter(|(key, _)| *key == name)
@@ -253,9 +259,11 @@ pub(crate) fn delay_level_ms(level: i64) -> i64 {
             .unwrap_or(&0)
 }
 
-/// Derives from a message's properties whether it is normal, delayed or transactional. Fails if a delay is malformed or too long.
+/// Derives from a message's properties whether it is normal, delayed or transactional. Fails if a
+/// delay is malformed or too long.
 fn send_kind(call: &Call, properties: &str, now_ms: i64) -> Result<SendKind> {
-    /// The delays in the order of their precedence, then the time until the first transaction check.
+    /// The delays in the order of their precedence, then the time until the first transaction
+    /// check.
     const TIME_PROPERTIES: [&str; 5] = [
         "DELAY",
         "TIMER_DELAY_SEC",
@@ -313,7 +321,9 @@ fn send_kind(call: &Call, properties: &str, now_ms: i64) -> Result<SendKind> {
     })
 }
 
-/// Validates one message, and appends it to `batch` with its properties as headers. For a transactional message, it also registers the client as a producer that can get transaction checks.
+/// Validates one message, and appends it to `batch` with its properties as headers. For a
+/// transactional message, it also registers the client as a producer that can get transaction
+/// checks.
 fn append_message(
     batch: &mut BatchBuilder,
     call: &Call,
@@ -431,7 +441,9 @@ fn append_message(
     Ok(())
 }
 
-/// Registers the client as a requester of request-reply messaging, and returns the address for its replies. The address names the connection and not the client id, so no other client can claim the reply.
+/// Registers the client as a requester of request-reply messaging, and returns the address for its
+/// replies. The address names the connection and not the client id, so no other client can claim
+/// the reply.
 fn register_reply_address(call: &Call) -> String {
     let client = &call.client;
     client.state.lock().requester_entry.get_or_insert_with(|| {

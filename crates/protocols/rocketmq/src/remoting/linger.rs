@@ -1,6 +1,8 @@
-//! Counts the sends of one connection, and decides whether its next batches wait for more. No I/O and no clock.
+//! Counts the sends of one connection, and decides whether its next batches wait for more. No I/O
+//! and no clock.
 //!
-//! A write, a sync and a response cost about as much for three messages as for thirty. So a connection with many sends in flight lets most of them gather. One with few never waits.
+//! A write, a sync and a response cost about as much for three messages as for thirty. So a
+//! connection with many sends in flight lets most of them gather. One with few never waits.
 //!
 //! Invariant: `in_flight <= pending <= peak`.
 
@@ -29,13 +31,15 @@ impl Linger {
         self.has_full_batch = true;
     }
 
-    /// Whether enough sends wait. A quarter of the peak may be missing, so that the client has work while the disk does.
+    /// Whether enough sends wait. A quarter of the peak may be missing, so that the client has work
+    /// while the disk does.
     pub(crate) fn has_enough_sends(&self) -> bool {
         let waiting = self.pending - self.in_flight;
         self.has_full_batch || 4 * waiting >= 3 * self.peak
     }
 
-    /// Records that batches with `count` sends have started. Returns whether the next batches should wait for more sends.
+    /// Records that batches with `count` sends have started. Returns whether the next batches
+    /// should wait for more sends.
     pub(crate) fn record_started(&mut self, count: usize) -> bool {
         self.in_flight += count;
         self.has_full_batch = false;

@@ -12,7 +12,9 @@ use super::outgoing::transaction_check_request;
 use crate::driver::rpc::{Notification, NotificationSink, ProducerFilter, TransactionChecker};
 
 impl ClientRegistry {
-    /// Asks a random eligible member of the message's producer group whether to commit `half_message`, the message of an open transaction. The producer replies by ending the transaction, at any node. Returns `None` if no check was sent.
+    /// Asks a random eligible member of the message's producer group whether to commit
+    /// `half_message`, the message of an open transaction. The producer replies by ending the
+    /// transaction, at any node. Returns `None` if no check was sent.
     fn send_check_to_producer(
         &self,
         topic: &str,
@@ -63,7 +65,8 @@ impl TransactionChecker for ClientRegistry {
 }
 
 impl NotificationSink for ClientRegistry {
-    /// Passes a membership change, an offset reset or a reply to the connections on this node that it concerns. Returns whether a client got it.
+    /// Passes a membership change, an offset reset or a reply to the connections on this node that
+    /// it concerns. Returns whether a client got it.
     fn deliver(&self, notification: Notification) -> bool {
         let role = match &notification {
             Notification::MembersChanged(group, _) => Role::Consumer(group.clone()),

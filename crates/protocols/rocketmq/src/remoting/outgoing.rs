@@ -1,4 +1,5 @@
-//! Converts any record to a message, whichever protocol wrote it. It also makes the ids and handles that name messages.
+//! Converts any record to a message, whichever protocol wrote it. It also makes the ids and handles
+//! that name messages.
 
 use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -36,12 +37,14 @@ pub(crate) struct MessageEncoder<'a> {
     /// The client's name of it.
     pub client_topic: &'a str,
     pub host: SocketAddrV4,
-    /// The topic is a dead-letter topic. A dead letter that a client has sent to another topic is a new message there.
+    /// The topic is a dead-letter topic. A dead letter that a client has sent to another topic is a
+    /// new message there.
     pub is_dead_letter_topic: bool,
 }
 
 impl MessageEncoder<'_> {
-    /// Encodes messages for a response until they fill `bytes_max`. Returns the bytes, and the first message that did not fit.
+    /// Encodes messages for a response until they fill `bytes_max`. Returns the bytes, and the
+    /// first message that did not fit.
     pub(crate) fn encode(
         self,
         messages: &[StoredRecord],
@@ -63,7 +66,9 @@ impl MessageEncoder<'_> {
         (out, None)
     }
 
-    /// Encodes one Kafka record as a RocketMQ message, and appends it to `out`. Known headers become system properties, and the others user properties. `transaction_id` is set if the record is the half (uncommitted) message of a transaction check.
+    /// Encodes one Kafka record as a RocketMQ message, and appends it to `out`. Known headers
+    /// become system properties, and the others user properties. `transaction_id` is set if the
+    /// record is the half (uncommitted) message of a transaction check.
     fn write_message(self, stored: &StoredRecord, transaction_id: Option<&str>, out: &mut Vec<u8>) {
         let is_half = transaction_id.is_some();
         let entry = stored.entry();
@@ -94,7 +99,8 @@ impl MessageEncoder<'_> {
         let mut deliver_at = None;
         let mut decompressed = None;
 
-        // The partition and the offset of its first delivery, and what a client has said about that.
+        // The partition and the offset of its first delivery, and what a client has said about
+        // that.
         let mut origin_partition = None;
         let mut origin_offset = None;
         let mut origin_id = None;
@@ -168,7 +174,8 @@ impl MessageEncoder<'_> {
             }
         }
 
-        // The key of a RocketMQ message is its sharding key. That of another protocol's record, which has no id, becomes a search key.
+        // The key of a RocketMQ message is its sharding key. That of another protocol's record,
+        // which has no id, becomes a search key.
         match (&id, record.key.map(lossy)) {
             (Some(_), Some(key)) => properties.add("__SHARDINGKEY", &key),
             (None, Some(key)) => keys.extend([if keys.is_empty() { "" } else { " " }, &key]),
@@ -230,7 +237,8 @@ impl MessageEncoder<'_> {
             .filter_map(|(name, value)| Some((name, value?)))
             .for_each(|(name, value)| properties.add(name, value));
 
-        // Java's client fails on a message without a body, but unpacks a compressed one to an empty array.
+        // Java's client fails on a message without a body, but unpacks a compressed one to an empty
+        // array.
         if message.body.is_empty() {
             message.body = wire::EMPTY_COMPRESSED;
             message.system_flag |= wire::COMPRESSED;
@@ -248,7 +256,8 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
     str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// Builds the id of a transaction. It includes the topic, because clients repeat the id when they end a transaction, and not all of them name the topic.
+/// Builds the id of a transaction. It includes the topic, because clients repeat the id when they
+/// end a transaction, and not all of them name the topic.
 pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_id: &str) -> String {
     format!(
         "{}:{}",
@@ -262,7 +271,8 @@ pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_i
     )
 }
 
-/// Builds the request that asks a producer whether to commit `half_message`, the message of an open transaction.
+/// Builds the request that asks a producer whether to commit `half_message`, the message of an open
+/// transaction.
 pub(crate) fn transaction_check_request(
     half_message: &StoredRecord,
     topic: &str,
@@ -297,7 +307,9 @@ pub(crate) fn transaction_check_request(
     .with("transactionId", transaction)
 }
 
-/// Builds the response to a send whose first message was stored at this partition and offset. For a single message with an id, it also records a trace event, and adds a recall handle if the message is delayed.
+/// Builds the response to a send whose first message was stored at this partition and offset. For a
+/// single message with an id, it also records a trace event, and adds a recall handle if the
+/// message is delayed.
 pub(crate) fn send_response(
     call: &Call,
     message: &IncomingSend,
@@ -355,7 +367,8 @@ pub(crate) fn send_response(
     frame
 }
 
-/// Encodes a recall handle. The client parses it, so it has Apache RocketMQ's form, with Walser's handle in place of the message id.
+/// Encodes a recall handle. The client parses it, so it has Apache RocketMQ's form, with Walser's
+/// handle in place of the message id.
 fn recall_handle(topic: &str, handle: &PendingMessageHandle<'_>) -> String {
     BASE64_URL_SAFE.encode(format!(
         "v1 {topic} {BROKER_NAME} {} {handle}",

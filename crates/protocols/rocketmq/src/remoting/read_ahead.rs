@@ -1,7 +1,9 @@
-//! The messages that a node has read beyond a pull, for the consumer's next pulls. No I/O and no clock.
+//! The messages that a node has read beyond a pull, for the consumer's next pulls. No I/O and no
+//! clock.
 //!
-//! A pull asks for 32 messages, but the leader reads and checks whole batches. Without a read-ahead, it would do so again
-//! for each pull. Losing a read-ahead loses nothing: the next pull reads from the log.
+//! A pull asks for 32 messages, but the leader reads and checks whole batches. Without a
+//! read-ahead, it would do so again for each pull. Losing a read-ahead loses nothing: the next pull
+//! reads from the log.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -113,9 +115,11 @@ impl ReadAhead {
         }
     }
 
-    /// Prepares the read-ahead messages to be retained until the next pull, and reserves their memory from `memory_pool`, which has a permit for each byte. `None` if there is not enough.
+    /// Prepares the read-ahead messages to be retained until the next pull, and reserves their
+    /// memory from `memory_pool`, which has a permit for each byte. `None` if there is not enough.
     ///
-    /// The messages are copied to a buffer of their own, because a few of them could keep a large batch alive.
+    /// The messages are copied to a buffer of their own, because a few of them could keep a large
+    /// batch alive.
     pub(crate) fn into_retained(mut self, memory_pool: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {

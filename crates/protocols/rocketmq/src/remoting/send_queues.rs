@@ -1,6 +1,8 @@
 //! Stores the sends of one connection, in their order for each queue.
 //!
-//! Each partition has a send queue, with at most one batch in flight. The sends that arrive meanwhile share the next batch. The [`Linger`] decides whether that waits for more. Delayed messages have queues of their own, since their order is that of their times.
+//! Each partition has a send queue, with at most one batch in flight. The sends that arrive
+//! meanwhile share the next batch. The [`Linger`] decides whether that waits for more. Delayed
+//! messages have queues of their own, since their order is that of their times.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -62,7 +64,8 @@ impl SendQueues {
         self.queues.is_empty()
     }
 
-    /// Queues a send behind the earlier ones to its partition. [`SendQueues::poll`] batches and stores them.
+    /// Queues a send behind the earlier ones to its partition. [`SendQueues::poll`] batches and
+    /// stores them.
     pub(crate) fn push(&mut self, call: Call, message: IncomingSend, memory: MessageMemory) {
         let key = SendQueueKey {
             topic: message.topic.name.clone(),
@@ -88,7 +91,8 @@ impl SendQueues {
         }
     }
 
-    /// Polls the batches in flight, at most one for each partition, and starts the next ones unless they should linger for more sends.
+    /// Polls the batches in flight, at most one for each partition, and starts the next ones unless
+    /// they should linger for more sends.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         loop {
             while let Poll::Ready(Some((key, count))) = self.in_flight.poll_next_unpin(context) {
@@ -118,7 +122,8 @@ impl SendQueues {
         }
     }
 
-    /// Starts the next batch of every ready partition at once, so that they can share a disk sync. Then arms the linger timer if the connection is busy.
+    /// Starts the next batch of every ready partition at once, so that they can share a disk sync.
+    /// Then arms the linger timer if the connection is busy.
     fn start_batches(&mut self) {
         let mut started = 0;
         for key in self.ready.drain(..) {
@@ -148,7 +153,9 @@ fn fills_batch(queue: &VecDeque<PendingSend>) -> bool {
             .is_some_and(|send| queue.len() * send.message.batch.len() >= JOINED_BYTES_MAX)
 }
 
-/// Takes the sends of the next batch from a partition's queue, up to the batch limits. They must all have the same caller, because the batch is stored with that caller's permissions. Rejects sends whose deadline has passed.
+/// Takes the sends of the next batch from a partition's queue, up to the batch limits. They must
+/// all have the same caller, because the batch is stored with that caller's permissions. Rejects
+/// sends whose deadline has passed.
 fn take_next_batch(queue: &mut VecDeque<PendingSend>) -> Vec<PendingSend> {
     let mut sends = Vec::<PendingSend>::with_capacity(queue.len().min(JOINED_MAX));
     let mut bytes = 0;
@@ -175,7 +182,8 @@ fn take_next_batch(queue: &mut VecDeque<PendingSend>) -> Vec<PendingSend> {
     sends
 }
 
-/// Stores sends as one batch, and responds to each. If the batch is rejected as invalid, stores them one by one.
+/// Stores sends as one batch, and responds to each. If the batch is rejected as invalid, stores
+/// them one by one.
 async fn store_and_respond(sends: &[PendingSend]) {
     match store_batch(sends).await {
         // The cause may be one message, or their total size.

@@ -21,7 +21,8 @@ pub struct RemotingServer {
 }
 
 impl RemotingServer {
-    /// Creates the server for RocketMQ's Remoting protocol, and registers it for transaction checks and group notifications. It does not listen yet.
+    /// Creates the server for RocketMQ's Remoting protocol, and registers it for transaction checks
+    /// and group notifications. It does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
         let registry = Arc::new(ClientRegistry::new(gateway));
@@ -41,7 +42,8 @@ impl RemotingServer {
         RemotingServer { registry, service }
     }
 
-    /// Accepts the connections of a listener until the server stops. Drops a connection if its address has too many unauthenticated ones, or if its TLS handshake fails.
+    /// Accepts the connections of a listener until the server stops. Drops a connection if its
+    /// address has too many unauthenticated ones, or if its TLS handshake fails.
     pub fn listen(&self, listener: Listener, tls: Tls) {
         let Ok(bound_address) = listener.local_address() else {
             return;
@@ -96,7 +98,8 @@ impl RemotingServer {
 
 /// The addresses that clients are told for a listener that is bound to `bound`.
 ///
-/// Without a setting, routes name the bound address. A listener on all interfaces gets the host that Kafka clients are told.
+/// Without a setting, routes name the bound address. A listener on all interfaces gets the host
+/// that Kafka clients are told.
 fn advertised_endpoint(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
     let advertised = config.rocketmq.remoting_address.clone().unwrap_or_else(|| {
         let listeners = || config.advertised_listeners.iter();

@@ -1,7 +1,7 @@
 //! Checks the signature of a request.
 //!
-//! It covers the values of the fields and the body, but no time and no request code. So an eavesdropper can use
-//! it again. Only TLS prevents that.
+//! It covers the values of the fields and the body, but no time and no request code. So an
+//! eavesdropper can use it again. Only TLS prevents that.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker::security::{Caller, ConnectionInfo, LoginError, SecurityGuard};
@@ -16,7 +16,8 @@ const UNSIGNED_FIELD: &str = "_UNIQUE_KEY_QUERY";
 /// RocketMQ 4.9.3.
 const UNSIGNED_FIELD_LAST_VERSION: i32 = 399;
 
-/// Authenticates a request by its signature, which covers its field values, sorted by name, and its body.
+/// Authenticates a request by its signature, which covers its field values, sorted by name, and its
+/// body.
 pub(crate) async fn authenticate(
     auth: &SecurityGuard,
     connection_info: ConnectionInfo,

@@ -1,4 +1,5 @@
-//! The system properties that a consumer sees as their sender wrote them. Each has a header of its own.
+//! The system properties that a consumer sees as their sender wrote them. Each has a header of its
+//! own.
 
 /// The delay level of a message, or of its retry.
 pub(crate) const DELAY_LEVEL_HEADER: &str = "rocketmq.delay.level";
@@ -26,7 +27,8 @@ pub(crate) fn header_of(property: &str) -> Option<&'static str> {
         .map(|(_, header)| *header)
 }
 
-/// Like [`header_of`], for a message that a consumer sends back. That also keeps the properties in `ORIGINS`.
+/// Like [`header_of`], for a message that a consumer sends back. That also keeps the properties in
+/// `ORIGINS`.
 pub(crate) fn retry_header_of(property: &str) -> Option<&'static str> {
     DELAYS
         .iter()

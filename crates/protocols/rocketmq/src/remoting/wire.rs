@@ -1,4 +1,5 @@
-//! The bytes of messages: properties, batches, compressed bodies, and the form in which consumers get them. No I/O.
+//! The bytes of messages: properties, batches, compressed bodies, and the form in which consumers
+//! get them. No I/O.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -41,8 +42,8 @@ impl Default for Properties {
 }
 
 impl Properties {
-    /// Appends a property. One with a separator byte, or beyond the size limit, is left out, because it would corrupt the message or the
-    /// rest of its pull.
+    /// Appends a property. One with a separator byte, or beyond the size limit, is left out,
+    /// because it would corrupt the message or the rest of its pull.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
         let has_no_separator = |text: &str| !text.bytes().any(|byte| matches!(byte, 1 | 2));
         if has_no_separator(name)
@@ -64,7 +65,8 @@ pub(crate) struct ProducerMessage<'a> {
     pub properties: Cow<'a, str>,
 }
 
-/// Decodes the next message of a RocketMQ producer's batch, and advances `batch` past it. `None` if it is malformed.
+/// Decodes the next message of a RocketMQ producer's batch, and advances `batch` past it. `None` if
+/// it is malformed.
 pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>> {
     // The size, a magic number and a checksum. Clients leave the last two at 0.
     batch.split_off(..12)?;
@@ -79,7 +81,8 @@ pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>
     })
 }
 
-/// Decompresses a message body as RocketMQ's `sysFlag` says. `None` if it is damaged, or longer than `bytes_max`.
+/// Decompresses a message body as RocketMQ's `sysFlag` says. `None` if it is damaged, or longer
+/// than `bytes_max`.
 pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<Cow<'_, [u8]>> {
     // Bits 8 to 10 name the codec: 1 is LZ4, 2 is Zstandard, and 0 or 3 is zlib.
     let plain = match (system_flag & COMPRESSED != 0, system_flag >> 8 & 7) {
@@ -105,7 +108,8 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
     Some(plain).filter(|body| body.len() <= bytes_max)
 }
 
-/// The partition and the offset of a message, which clients know as one number, `commitLogOffset`. The topic does not fit in it.
+/// The partition and the offset of a message, which clients know as one number, `commitLogOffset`.
+/// The topic does not fit in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MessagePosition {
     pub is_retry: bool,
@@ -114,7 +118,8 @@ pub(crate) struct MessagePosition {
 }
 
 impl MessagePosition {
-    /// Unpacks a `commitLogOffset`: bit 62 marks the retry topic, the next 16 bits hold the partition, and the rest the offset.
+    /// Unpacks a `commitLogOffset`: bit 62 marks the retry topic, the next 16 bits hold the
+    /// partition, and the rest the offset.
     pub(crate) fn from_commit_log_offset(packed: i64) -> MessagePosition {
         MessagePosition {
             is_retry: packed & IN_RETRY_TOPIC != 0,
@@ -130,7 +135,8 @@ impl MessagePosition {
             | self.offset & ((1 << OFFSET_BITS) - 1)
     }
 
-    /// Builds RocketMQ's offset message id: a broker's address and this position, as 32 hexadecimal digits. Tools connect to that address.
+    /// Builds RocketMQ's offset message id: a broker's address and this position, as 32 hexadecimal
+    /// digits. Tools connect to that address.
     pub(crate) fn to_message_id(self, host: SocketAddrV4) -> String {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
         let bits = address << 64 | u128::from(self.to_commit_log_offset().cast_unsigned());

@@ -14,7 +14,8 @@ use crate::agent::RocketAgent;
 use crate::handles::Receipt;
 use crate::proto::Name;
 
-/// Identifies a session. It includes the principal, so that a user cannot take over the session of another.
+/// Identifies a session. It includes the principal, so that a user cannot take over the session of
+/// another.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct SessionKey {
     pub principal: String,
@@ -57,7 +58,8 @@ pub(crate) struct ProducerTopic {
     pub(super) _reservation: PoolReservation,
 }
 
-/// Changes when a topic is created anew, or a group is reset or deleted. What was stored before a change may be gone.
+/// Changes when a topic is created anew, or a group is reset or deleted. What was stored before a
+/// change may be gone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Generation {
     pub(super) topic: TopicId,
@@ -75,7 +77,8 @@ pub(super) struct Registration {
 /// What a session knows about one topic that it consumes in one group.
 pub(crate) struct Subscription {
     pub agent: RocketAgent,
-    /// The last receive that returned messages. A consumer has one assignment in a topic, so it can retry only that one.
+    /// The last receive that returned messages. A consumer has one assignment in a topic, so it can
+    /// retry only that one.
     pub last_attempt: Option<ReceiveAttempt>,
     /// The beginning of the consumer's last filter, once it has asked for messages.
     pub filter: Option<Box<str>>,

@@ -1,4 +1,5 @@
-//! Which backups stay. As in restic, only days and weeks that have a backup count, so a pause in the backups deletes none.
+//! Which backups stay. As in restic, only days and weeks that have a backup count, so a pause in
+//! the backups deletes none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ pub struct BackupRetention {
 }
 
 impl BackupRetention {
-    /// Returns the ids to retain, given all backups with the oldest first. The counts apply separately to each cluster and each
-    /// selection of topics.
+    /// Returns the ids to retain, given all backups with the oldest first. The counts apply
+    /// separately to each cluster and each selection of topics.
     pub(super) fn retained_ids(self, backups: &[Backup]) -> BTreeSet<String> {
         let mut series = BTreeMap::<_, Vec<&Backup>>::new();
         for backup in backups.iter().rev() {
@@ -38,8 +39,8 @@ impl BackupRetention {
         for (&(identity, selection, is_complete), newest_first) in &series {
             let mut series_ids = self.retained_in_series(newest_first);
             if !is_complete && let Some(complete) = series.get(&(identity, selection, true)) {
-                // An incomplete backup may be the only one of its day, so it is deleted only when it is older than all retained
-                // complete ones.
+                // An incomplete backup may be the only one of its day, so it is deleted only when
+                // it is older than all retained complete ones.
                 let oldest_complete_id = self.retained_in_series(complete).pop_first();
                 series_ids.retain(|id| Some(id) > oldest_complete_id.as_ref());
             }
@@ -48,7 +49,8 @@ impl BackupRetention {
         retained_ids
     }
 
-    /// Returns the ids to retain among comparable backups: the last few, and the newest of each recent day, week and month.
+    /// Returns the ids to retain among comparable backups: the last few, and the newest of each
+    /// recent day, week and month.
     fn retained_in_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
         let mut retained_ids = BTreeSet::from_iter(
             newest_first
@@ -82,7 +84,8 @@ impl BackupRetention {
 mod tests {
     use super::*;
 
-    /// Each word is a day and an hour in January 2027, whose 4th is a Monday. `!` marks an incomplete backup, and `*` one of some topics.
+    /// Each word is a day and an hour in January 2027, whose 4th is a Monday. `!` marks an
+    /// incomplete backup, and `*` one of some topics.
     #[track_caller]
     fn check(keep: BackupRetention, all: &str, expected: &str) {
         let backup = |word: &str| {

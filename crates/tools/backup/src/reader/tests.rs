@@ -7,8 +7,9 @@ use records::Codec;
 
 use super::*;
 
-/// Stores a partition with an object for each text, and a batch for each letter: `r` is a record, and `t` one of a transaction.
-/// `c` commits that, and `a` aborts it. The timestamps are the offsets.
+/// Stores a partition with an object for each text, and a batch for each letter: `r` is a record,
+/// and `t` one of a transaction. `c` commits that, and `a` aborts it. The timestamps are the
+/// offsets.
 pub(crate) async fn store(objects: &[&str]) -> (Bucket, SavedPartition) {
     let bucket = Bucket::open(
         &Sim::new(1).env(),

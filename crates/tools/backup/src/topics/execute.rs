@@ -1,4 +1,5 @@
-//! Carries out a [`RestorePlan`]: creates the topics, appends their batches, sets the positions, and opens them.
+//! Carries out a [`RestorePlan`]: creates the topics, appends their batches, sets the positions,
+//! and opens them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::index::Backup;
 use crate::reader::{OnLostObject, PartitionReader};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
-/// A request takes no further batch at this size. A larger one would hold up the leader's other clients.
+/// A request takes no further batch at this size. A larger one would hold up the leader's other
+/// clients.
 const APPEND_BYTES: usize = 1 << 20;
 
 /// The end offset of a restored partition, and a message for each range that was skipped.
@@ -29,9 +31,12 @@ struct RestoredPartition {
 }
 
 impl RestorePlan<'_> {
-    /// Restores the planned topics into the running cluster. Adds what it has skipped to `problems`. After an error, a plan with the same options resumes the restore.
+    /// Restores the planned topics into the running cluster. Adds what it has skipped to
+    /// `problems`. After an error, a plan with the same options resumes the restore.
     ///
-    /// During the restore, the topics belong to a paused mirror (a replication link without a source), which keeps them read-only. The `Open` step promotes that mirror, which makes them writable. The `End` step deletes it.
+    /// During the restore, the topics belong to a paused mirror (a replication link without a
+    /// source), which keeps them read-only. The `Open` step promotes that mirror, which makes them
+    /// writable. The `End` step deletes it.
     #[env::boxed]
     pub async fn run(&mut self) -> Result<(), BackupError> {
         let stage = self
@@ -80,7 +85,8 @@ impl RestorePlan<'_> {
         self.client.call_controller(self.encode_request(step)).await
     }
 
-    /// Polls the cluster's metadata until `is_reached` holds, and returns it. After the timeout, fails with `timeout_message`.
+    /// Polls the cluster's metadata until `is_reached` holds, and returns it. After the timeout,
+    /// fails with `timeout_message`.
     async fn wait_for_image(
         &self,
         is_reached: &(dyn Fn(&Image) -> bool + Sync),
@@ -98,7 +104,8 @@ impl RestorePlan<'_> {
         }
     }
 
-    /// Creates the planned topics. One that the cluster rejects as invalid is dropped from the plan, and named in `problems`.
+    /// Creates the planned topics. One that the cluster rejects as invalid is dropped from the
+    /// plan, and named in `problems`.
     async fn create_topics(&mut self) -> Result<(), BackupError> {
         for topic in std::mem::take(&mut self.topics) {
             match self
@@ -116,7 +123,9 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Restores the records of all partitions, and returns the end offset of each. A topic with a lost object is deleted again, so that the others can become writable. Adds a message to `problems` for everything that could not be restored.
+    /// Restores the records of all partitions, and returns the end offset of each. A topic with a
+    /// lost object is deleted again, so that the others can become writable. Adds a message to
+    /// `problems` for everything that could not be restored.
     async fn restore_partitions(&mut self) -> Result<HashMap<TopicPartition, i64>, BackupError> {
         let has_all_topics = |image: &Image| {
             self.topics
@@ -169,8 +178,8 @@ impl RestorePlan<'_> {
         drop(outcomes);
 
         for topic in damaged_topics.iter().filter_map(|name| image.topic(name)) {
-            // Checks that the backup still exists. If `prune` has deleted it meanwhile, the restored part is all that is left, so the
-            // read fails before the topic is discarded.
+            // Checks that the backup still exists. If `prune` has deleted it meanwhile, the
+            // restored part is all that is left, so the read fails before the topic is discarded.
             Backup::read(self.bucket, &self.backup_id).await?;
             self.send_step(RestoreStep::Discard(topic.id)).await?;
         }
@@ -181,7 +190,9 @@ impl RestorePlan<'_> {
         Ok(end_offsets)
     }
 
-    /// Restores one partition. First appends the backup's batches that the log does not have yet. Then appends `extra_batches`, which the plan has built: commit markers, and the early part of a batch that a point-in-time restore splits.
+    /// Restores one partition. First appends the backup's batches that the log does not have yet.
+    /// Then appends `extra_batches`, which the plan has built: commit markers, and the early part
+    /// of a batch that a point-in-time restore splits.
     #[env::boxed]
     async fn restore_partition(
         &self,
@@ -214,7 +225,8 @@ impl RestorePlan<'_> {
                     .await?;
             }
         }
-        // The log ends earlier if the backup's last object was lost. A commit marker could then commit a transaction that was aborted.
+        // The log ends earlier if the backup's last object was lost. A commit marker could then
+        // commit a transaction that was aborted.
         if log_end_offset >= restore_point.unchanged_end {
             log_end_offset = self
                 .append(
@@ -231,7 +243,9 @@ impl RestorePlan<'_> {
         })
     }
 
-    /// Sends batches of a backup to the partition's leader, which appends them with their original offsets. The leader rejects them if its log ends before `min_log_end`, because it has then lost restored records. Returns the acknowledged log end offset.
+    /// Sends batches of a backup to the partition's leader, which appends them with their original
+    /// offsets. The leader rejects them if its log ends before `min_log_end`, because it has then
+    /// lost restored records. Returns the acknowledged log end offset.
     async fn append(
         &self,
         topic: TopicId,
@@ -252,9 +266,11 @@ impl RestorePlan<'_> {
         log_end_offset.ok_or_else(|| malformed("the topic was deleted meanwhile"))
     }
 
-    /// Sets the retention and compaction overrides that keep the cluster from deleting the restored records at once.
+    /// Sets the retention and compaction overrides that keep the cluster from deleting the restored
+    /// records at once.
     ///
-    /// New topics get them at creation. But an interrupted run may have created a topic earlier, when its records were young enough to need no override.
+    /// New topics get them at creation. But an interrupted run may have created a topic earlier,
+    /// when its records were young enough to need no override.
     async fn apply_config_overrides(&self) -> Result<(), BackupError> {
         let admin = Admin::new(self.client.cluster);
         for topic in self
@@ -275,7 +291,8 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Restores the committed offsets of the groups, capped at `end_offsets`. Skips the partitions that were not restored.
+    /// Restores the committed offsets of the groups, capped at `end_offsets`. Skips the partitions
+    /// that were not restored.
     async fn restore_group_offsets(
         &self,
         end_offsets: &HashMap<TopicPartition, i64>,
@@ -311,7 +328,9 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Adds a message to `problems` for each restored partition that became writable before it reached its planned end offset. An operator may have opened the topic early, or an unclean recovery may have lost records.
+    /// Adds a message to `problems` for each restored partition that became writable before it
+    /// reached its planned end offset. An operator may have opened the topic early, or an unclean
+    /// recovery may have lost records.
     fn check_end_offsets(&mut self, image: &Image) {
         for topic in &self.topics {
             for planned in &topic.partitions {

@@ -1,4 +1,5 @@
-//! The node's side of the restore of topics. A command may repeat each request. Only a super user may send one.
+//! The node's side of the restore of topics. A command may repeat each request. Only a super user
+//! may send one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,7 +51,8 @@ pub(super) struct NewTopic {
     pub(super) partitions: Vec<(i64, i32)>,
     /// The topics that its records come from. Their denying ACLs apply to the new topic too.
     pub(super) sources: BTreeSet<String>,
-    /// The topic of the AMQP queue that an operator will copy the records to. It needs the same denying ACLs.
+    /// The topic of the AMQP queue that an operator will copy the records to. It needs the same
+    /// denying ACLs.
     pub(super) queue_topic: Option<String>,
 }
 
@@ -73,7 +75,9 @@ impl AdminRequest for RestoreRequest {
 }
 
 impl RestoreRequest {
-    /// Carries out one step of a topic restore on this node. The restored topics belong to a paused mirror without a source, which keeps them read-only until the `Open` step. The client may repeat a step.
+    /// Carries out one step of a topic restore on this node. The restored topics belong to a paused
+    /// mirror without a source, which keeps them read-only until the `Open` step. The client may
+    /// repeat a step.
     ///
     /// Only `AppendRequest` returns a value: the acknowledged log end offset.
     #[env::boxed]
@@ -97,7 +101,8 @@ impl RestoreRequest {
             RestoreStep::Begin(options) => {
                 let mirror = Mirror {
                     source: String::new(),
-                    // A restore has no source cluster, so this field carries its command line for operators.
+                    // A restore has no source cluster, so this field carries its command line for
+                    // operators.
                     cluster_id: options,
                     choice: Choice::default(),
                     stage: MirrorStage::Paused,
@@ -165,9 +170,12 @@ async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) 
         .map_err(|error| Kind::Conflict.error(error))
 }
 
-/// Creates a topic for a restore. The topic belongs to `mirror`, a paused replication link that keeps it read-only until the restore ends.
+/// Creates a topic for a restore. The topic belongs to `mirror`, a paused replication link that
+/// keeps it read-only until the restore ends.
 ///
-/// First applies the deny ACLs of `sources`, the topics that the records come from, to the new topic. It does the same for `queue_topic`, the AMQP queue that an operator will copy them to. So the restore exposes no records.
+/// First applies the deny ACLs of `sources`, the topics that the records come from, to the new
+/// topic. It does the same for `queue_topic`, the AMQP queue that an operator will copy them to. So
+/// the restore exposes no records.
 async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
     let NewTopic {
         name,
@@ -216,7 +224,9 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
     .await
 }
 
-/// Appends those of the request's batches that the log lacks, with their original offsets. The topic must still belong to `mirror`, the paused mirror of this restore. Waits for the in-sync replicas, and returns the log end offset.
+/// Appends those of the request's batches that the log lacks, with their original offsets. The
+/// topic must still belong to `mirror`, the paused mirror of this restore. Waits for the in-sync
+/// replicas, and returns the log end offset.
 async fn append_restored_batches(
     replicas: &Replicas,
     mirror: &str,
@@ -262,7 +272,8 @@ async fn append_restored_batches(
                 .all(|batch| batch.header.leader_epoch < epoch),
             "A batch has too high a leader epoch.",
         )?;
-        // The batches of a mirror may use the disk's reserve, which the producers of other topics rely on.
+        // The batches of a mirror may use the disk's reserve, which the producers of other topics
+        // rely on.
         Kind::Unavailable.ensure(
             !leader.storage().dir.is_full(),
             "The leader's disk is full.",

@@ -36,7 +36,8 @@ pub struct TopicOptions {
     pub new_name: Option<String>,
     /// Each partition ends before its first record with a later timestamp.
     pub until_ms: Option<i64>,
-    /// The id of the last backup before `until_ms`, which has the positions that the groups had reached by then.
+    /// The id of the last backup before `until_ms`, which has the positions that the groups had
+    /// reached by then.
     pub earlier_backup: Option<String>,
     /// Patterns of the groups whose committed offsets are not restored.
     pub excluded_groups: Vec<String>,
@@ -59,7 +60,8 @@ pub struct RestorePlan<'a> {
     pub(super) options: &'a TopicOptions,
     /// The id of the backup.
     pub(super) backup_id: String,
-    /// The options that decide which records it restores, and the name of the mirror, which follows from them.
+    /// The options that decide which records it restores, and the name of the mirror, which follows
+    /// from them.
     pub(super) command: String,
     pub(super) mirror_name: String,
 }
@@ -69,7 +71,8 @@ pub struct RestorePlan<'a> {
 pub struct PlannedTopic {
     /// Its partitions, in order.
     pub partitions: Vec<PlannedPartition>,
-    /// The settings that the restore changes because they would soon delete records, each with its earlier value.
+    /// The settings that the restore changes because they would soon delete records, each with its
+    /// earlier value.
     pub overridden_settings: BTreeMap<&'static str, u64>,
     /// Its settings in force.
     log_config: LogConfig,
@@ -93,7 +96,8 @@ impl PlannedTopic {
         &self.new_topic.name
     }
 
-    /// Overrides a setting of the new topic with `value`, and remembers its `original` value for the report.
+    /// Overrides a setting of the new topic with `value`, and remembers its `original` value for
+    /// the report.
     fn override_setting(&mut self, setting: &'static str, original: u64, value: i64) {
         self.overridden_settings.insert(setting, original);
         self.new_topic
@@ -101,7 +105,8 @@ impl PlannedTopic {
             .insert(setting.to_owned(), value.to_string());
     }
 
-    /// Disables `retention.bytes` or `retention.ms` if it would delete restored records at once, or within a day.
+    /// Disables `retention.bytes` or `retention.ms` if it would delete restored records at once, or
+    /// within a day.
     fn relax_retention(&mut self, now_ms: i64) {
         if !self.log_config.cleanup.delete {
             return;
@@ -130,7 +135,9 @@ impl PlannedTopic {
         }
     }
 
-    /// Suspends the compaction of a restored topic, by raising its compaction lag to the maximum. Otherwise tombstones could vanish before consumers read them: each batch carries its delete horizon, which may have passed since the backup.
+    /// Suspends the compaction of a restored topic, by raising its compaction lag to the maximum.
+    /// Otherwise tombstones could vanish before consumers read them: each batch carries its delete
+    /// horizon, which may have passed since the backup.
     fn suspend_compaction(&mut self) {
         if self.log_config.cleanup.compact {
             self.override_setting(
@@ -176,7 +183,9 @@ impl TopicOptions {
 }
 
 impl<'a> RestorePlan<'a> {
-    /// Plans the restore of the selected topics into a running cluster, without changing anything. `backup_image` is the metadata of the backup. A topic that cannot be restored does not block the others, and is named in `problems`.
+    /// Plans the restore of the selected topics into a running cluster, without changing anything.
+    /// `backup_image` is the metadata of the backup. A topic that cannot be restored does not block
+    /// the others, and is named in `problems`.
     pub async fn build(
         cluster: &'a Cluster,
         bucket: &'a Bucket,
@@ -213,7 +222,8 @@ impl<'a> RestorePlan<'a> {
             bucket,
             options,
             backup_id: backup.id.clone(),
-            // The name depends only on the options, so that the same command resumes an interrupted restore.
+            // The name depends only on the options, so that the same command resumes an interrupted
+            // restore.
             mirror_name: format!("restore-{:08x}", records::crc::crc32c(command.as_bytes())),
             command,
         };
@@ -271,7 +281,8 @@ impl<'a> RestorePlan<'a> {
         self.group_offsets.keys().map(|group| &*group.id)
     }
 
-    /// Plans the restore of one topic: its partitions, its settings, its replication factor, and the topics whose deny ACLs it inherits. A `Conflict` says why this topic cannot be restored.
+    /// Plans the restore of one topic: its partitions, its settings, its replication factor, and
+    /// the topics whose deny ACLs it inherits. A `Conflict` says why this topic cannot be restored.
     #[env::boxed]
     async fn plan_topic(
         &mut self,
@@ -288,10 +299,12 @@ impl<'a> RestorePlan<'a> {
         }
         let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
         let queue = backup_image.topology().queue_of(topic.id);
-        // An AMQP stream keeps all its messages and has no delivery state, so it can be declared on the restored topic. The records of any other queue have to be copied into a new queue.
+        // An AMQP stream keeps all its messages and has no delivery state, so it can be declared on
+        // the restored topic. The records of any other queue have to be copied into a new queue.
         let is_copied_to_queue =
             queue.is_some_and(|queue| queue.owns_topic && !queue.arguments.is_stream());
-        // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
+        // A queue on an existing topic would have no policy, and would keep its acknowledged
+        // messages.
         if is_copied_to_queue && name == &*topic.name {
             return Err(BackupError::Conflict(format!(
                 "{name} belonged to an AMQP queue; give it another name with --as, and see 'Restore an AMQP queue' in the manual"
@@ -412,9 +425,11 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Fails if a topic with this name exists, unless an interrupted run of this same restore has created it.
+    /// Fails if a topic with this name exists, unless an interrupted run of this same restore has
+    /// created it.
     ///
-    /// Each restore attaches its topics to a mirror of its own (a paused replication link). That mirror's `cluster_id` field holds the restore's command line.
+    /// Each restore attaches its topics to a mirror of its own (a paused replication link). That
+    /// mirror's `cluster_id` field holds the restore's command line.
     fn check_name_available(&self, name: &str, cluster_image: &Image) -> Result<(), BackupError> {
         let Some(topic) = cluster_image.topic(name) else {
             return Ok(());
@@ -435,7 +450,8 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Plans the restore of one partition. If the backup lacks some of its records, `options.on_loss` decides: either this fails, or the loss is added to `problems`.
+    /// Plans the restore of one partition. If the backup lacks some of its records,
+    /// `options.on_loss` decides: either this fails, or the loss is added to `problems`.
     ///
     /// Rejects a point-in-time restore (`--until`) that ends inside a compacted partition.
     async fn plan_partition(
@@ -482,8 +498,8 @@ impl<'a> RestorePlan<'a> {
         Ok(planned)
     }
 
-    /// Reads a partition's list of objects, to find where its restore ends and how old its first batch is. With [`OnLostObject::Fail`], also
-    /// checks that all objects exist.
+    /// Reads a partition's list of objects, to find where its restore ends and how old its first
+    /// batch is. With [`OnLostObject::Fail`], also checks that all objects exist.
     async fn inspect_objects(
         &self,
         saved_partition: &SavedPartition,
@@ -523,7 +539,9 @@ impl<'a> RestorePlan<'a> {
         })
     }
 
-    /// Returns the timestamp of the partition's first batch, which decides when retention may delete the first segment. Falls back to the first object's newest timestamp if that object is lost. `None` if there is no batch or no timestamp.
+    /// Returns the timestamp of the partition's first batch, which decides when retention may
+    /// delete the first segment. Falls back to the first object's newest timestamp if that object
+    /// is lost. `None` if there is no batch or no timestamp.
     async fn first_batch_timestamp(
         &self,
         saved_partition: &SavedPartition,
@@ -549,7 +567,10 @@ impl<'a> RestorePlan<'a> {
 
     /// Rejects two kinds of unsafe plans.
     ///
-    /// The first omits a topic that an interrupted run has begun to restore: finishing would make that incomplete topic writable. The second has an `--until` time that leaves out transactional records while it restores several partitions: it could restore only a part of a transaction.
+    /// The first omits a topic that an interrupted run has begun to restore: finishing would make
+    /// that incomplete topic writable. The second has an `--until` time that leaves out
+    /// transactional records while it restores several partitions: it could restore only a part of
+    /// a transaction.
     fn check_consistency(&self, cluster_image: &Image) -> Result<(), BackupError> {
         if cluster_image
             .topics_of_mirror(&self.mirror_name)
@@ -576,7 +597,9 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Adds a commit marker to each restored partition for the transactions whose commit was decided at the time of the backup. All other open transactions are aborted when the topic becomes writable.
+    /// Adds a commit marker to each restored partition for the transactions whose commit was
+    /// decided at the time of the backup. All other open transactions are aborted when the topic
+    /// becomes writable.
     fn add_commit_markers(
         &mut self,
         coordinator_state: &CoordinatorState,
@@ -590,7 +613,8 @@ impl<'a> RestorePlan<'a> {
             .iter_mut()
             .flat_map(|topic| &mut topic.partitions)
         {
-            // Records of the transaction may be missing, and a marker would commit only a part of it.
+            // Records of the transaction may be missing, and a marker would commit only a part of
+            // it.
             if saved.ends_early() || restore_point.drops_transactions {
                 continue;
             }
@@ -620,8 +644,9 @@ impl<'a> RestorePlan<'a> {
         Ok(())
     }
 
-    /// Adds the committed offsets of the backup's groups to the plan, clamped to the restored ranges. A group with active members is an
-    /// error, unless the topic gets a new name: then the group is skipped with a warning.
+    /// Adds the committed offsets of the backup's groups to the plan, clamped to the restored
+    /// ranges. A group with active members is an error, unless the topic gets a new name: then the
+    /// group is skipped with a warning.
     async fn add_group_offsets(
         &mut self,
         coordinator_state: CoordinatorState,
@@ -656,7 +681,8 @@ impl<'a> RestorePlan<'a> {
                             metadata: position.metadata,
                         });
                 }
-                // The group has yet to read some restored records, so compaction must not remove their tombstones.
+                // The group has yet to read some restored records, so compaction must not remove
+                // their tombstones.
                 if is_behind {
                     topic.suspend_compaction();
                 }

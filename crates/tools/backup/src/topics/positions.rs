@@ -1,4 +1,5 @@
-//! Replays the internal topics of a backup, to find the committed offsets of groups and the transactions that were being committed.
+//! Replays the internal topics of a backup, to find the committed offsets of groups and the
+//! transactions that were being committed.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -44,8 +45,8 @@ pub(super) struct CoordinatorState {
 type PendingOffsets = BTreeMap<(Group, PartitionKey), GroupOffset>;
 
 impl CoordinatorState {
-    /// Replays the internal topics of a backup to get the coordinators' state: decided transaction commits, and the offsets of consumer and
-    /// share groups.
+    /// Replays the internal topics of a backup to get the coordinators' state: decided transaction
+    /// commits, and the offsets of consumer and share groups.
     #[env::boxed]
     pub(super) async fn read(
         bucket: &Bucket,
@@ -62,7 +63,8 @@ impl CoordinatorState {
         };
         let mut state = CoordinatorState::default();
 
-        // If the partitions do not end at one consistent snapshot, a commit marker could commit a later transaction.
+        // If the partitions do not end at one consistent snapshot, a commit marker could commit a
+        // later transaction.
         if backup.moment_ms.is_some() {
             for partition in partitions_of(TRANSACTION_STATE_TOPIC) {
                 state
@@ -79,8 +81,8 @@ impl CoordinatorState {
         Ok(state)
     }
 
-    /// Replays a partition of the transaction state topic, and collects the transactions whose commit was decided but not completed.
-    /// Collects none if the partition is incomplete.
+    /// Replays a partition of the transaction state topic, and collects the transactions whose
+    /// commit was decided but not completed. Collects none if the partition is incomplete.
     async fn replay_transaction_state(
         &mut self,
         bucket: &Bucket,
@@ -120,7 +122,8 @@ impl CoordinatorState {
         Ok(())
     }
 
-    /// Replays a partition of the offsets topic into `groups`. Transactional offsets count only if their transaction was committed.
+    /// Replays a partition of the offsets topic into `groups`. Transactional offsets count only if
+    /// their transaction was committed.
     async fn replay_offsets(
         &mut self,
         bucket: &Bucket,
@@ -150,7 +153,8 @@ impl CoordinatorState {
                     .or_default()
                     .extend(position.map(|position| ((group, key), position)));
             }
-            // A plain commit overrides the pending offsets of earlier transactions, whenever those end.
+            // A plain commit overrides the pending offsets of earlier transactions, whenever those
+            // end.
             pending
                 .values_mut()
                 .for_each(|offsets| drop(offsets.remove(&(group.clone(), key))));
@@ -160,7 +164,8 @@ impl CoordinatorState {
         })
         .await?;
 
-        // Commits that were decided but have no marker yet count too, unless the backup lacks a part of this partition.
+        // Commits that were decided but have no marker yet count too, unless the backup lacks a
+        // part of this partition.
         let committing_producers = self
             .decided_commits
             .remove(&saved_partition.key())
@@ -180,7 +185,8 @@ impl CoordinatorState {
         }
     }
 
-    /// Replays a partition of the share state topic, and adds the start offsets of the share groups to `groups`.
+    /// Replays a partition of the share state topic, and adds the start offsets of the share groups
+    /// to `groups`.
     async fn replay_share_state(
         &mut self,
         bucket: &Bucket,
@@ -193,7 +199,8 @@ impl CoordinatorState {
         .await?;
         self.problems.extend(problems);
 
-        // AMQP queues store their state here too, under names with control characters, which no share group can have.
+        // AMQP queues store their state here too, under names with control characters, which no
+        // share group can have.
         for (name, id, offset) in shard
             .start_offsets()
             .filter(|(name, ..)| !name.contains(char::is_control))
@@ -218,8 +225,8 @@ impl CoordinatorState {
     }
 }
 
-/// Decodes a record of the offsets topic into its group, its partition and the committed offset, which a tombstone lacks. `None` if the
-/// record is about no partition of `image`.
+/// Decodes a record of the offsets topic into its group, its partition and the committed offset,
+/// which a tombstone lacks. `None` if the record is about no partition of `image`.
 fn decode_offset_commit(
     record: &Record<'_>,
     image: &Image,
@@ -248,7 +255,8 @@ fn decode_offset_commit(
     ))
 }
 
-/// Calls `visit` for each record of a backed-up partition. Returns a message for each range of records that is missing.
+/// Calls `visit` for each record of a backed-up partition. Returns a message for each range of
+/// records that is missing.
 async fn replay_partition(
     bucket: &Bucket,
     saved_partition: &SavedPartition,
@@ -282,7 +290,9 @@ async fn replay_partition(
 }
 
 impl CoordinatorState {
-    /// Rewinds the group offsets for a point-in-time restore to `until_ms`. An offset that was committed later, or at an unknown time, is replaced by the one from an `earlier` backup, or else by 0.
+    /// Rewinds the group offsets for a point-in-time restore to `until_ms`. An offset that was
+    /// committed later, or at an unknown time, is replaced by the one from an `earlier` backup, or
+    /// else by 0.
     ///
     /// So a group may read records again, but skips none that it had not finished at that time.
     pub(super) fn rewind(&mut self, until_ms: i64, earlier: &CoordinatorState) {

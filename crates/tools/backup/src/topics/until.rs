@@ -1,4 +1,5 @@
-//! Finds where a partition of a backup ends at a time: before its first record with a later timestamp.
+//! Finds where a partition of a backup ends at a time: before its first record with a later
+//! timestamp.
 
 use archive::ManifestEntry;
 use bucket::Bucket;
@@ -14,7 +15,8 @@ use crate::reader::{DECOMPRESSED_BYTES_MAX, OnLostObject, PartitionReader};
 pub(super) struct RestorePoint {
     /// The backup's batches are restored unchanged up to this offset.
     pub(super) unchanged_end: i64,
-    /// New batches that follow the stored ones: the early part of a split batch, and commit markers.
+    /// New batches that follow the stored ones: the early part of a split batch, and commit
+    /// markers.
     pub(super) extra_batches: Vec<u8>,
     /// The offset after `extra_batches`.
     pub(super) end_offset: i64,
@@ -31,7 +33,9 @@ impl RestorePoint {
         }
     }
 
-    /// Finds where a point-in-time restore of a partition ends: before the first record with a timestamp after `time_ms`. Reads on from there to learn whether that leaves out transactional batches. `entries` are the partition's objects.
+    /// Finds where a point-in-time restore of a partition ends: before the first record with a
+    /// timestamp after `time_ms`. Reads on from there to learn whether that leaves out
+    /// transactional batches. `entries` are the partition's objects.
     pub(super) async fn at_time(
         bucket: &Bucket,
         saved_partition: &SavedPartition,
@@ -73,10 +77,13 @@ impl RestorePoint {
         Ok(point)
     }
 
-    /// Handles the batch in which a point-in-time restore ends. Builds a shorter batch from its leading records with timestamps up to `time_ms`, stores that in `extra_batches`, and advances `end_offset`.
+    /// Handles the batch in which a point-in-time restore ends. Builds a shorter batch from its
+    /// leading records with timestamps up to `time_ms`, stores that in `extra_batches`, and
+    /// advances `end_offset`.
     fn split_batch(&mut self, batch: &Batch<'_>, time_ms: i64) -> Result<(), BackupError> {
         let header = &batch.header;
-        // The new batch would lose every attribute but the compression, such as the transactional flag. So such a batch is left out entirely.
+        // The new batch would lose every attribute but the compression, such as the transactional
+        // flag. So such a batch is left out entirely.
         if header.attributes.with_codec(records::Codec::None).bits() != 0 {
             return Ok(());
         }

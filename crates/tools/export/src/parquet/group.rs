@@ -1,7 +1,7 @@
 //! A row group in memory: the pages of each column, in Parquet's plain encoding.
 //!
-//! Levels are runs. A column catches up with the rows that left it null only when it gets a value, so absent columns
-//! cost nothing for each row.
+//! Levels are runs. A column catches up with the rows that left it null only when it gets a value,
+//! so absent columns cost nothing for each row.
 
 use bytes::Bytes;
 use parquet::basic::Type as Physical;
@@ -18,7 +18,8 @@ use crate::row::Row;
 /// Enough for the levels of a page with few nulls.
 const LEVELS_RESERVED_BYTES: usize = 64;
 
-/// Parquet's repetition or definition levels, run-length encoded. `level` and `run_length` describe the open run.
+/// Parquet's repetition or definition levels, run-length encoded. `level` and `run_length` describe
+/// the open run.
 #[derive(Default)]
 struct Levels {
     runs: Vec<u8>,
@@ -35,7 +36,8 @@ impl Levels {
         self.run_length += count;
     }
 
-    /// Encodes the current run of equal Parquet levels in the RLE hybrid encoding: a varint header with the length, and then the level. An empty run is skipped.
+    /// Encodes the current run of equal Parquet levels in the RLE hybrid encoding: a varint header
+    /// with the length, and then the level. An empty run is skipped.
     fn end_run(&mut self) {
         // The header's lowest bit is 0 for an RLE run, and 1 for a bit-packed one.
         let mut header = u64::from(std::mem::take(&mut self.run_length)) << 1;
@@ -68,9 +70,11 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Encodes a Parquet data page: the repetition and definition levels that `column` has, followed by the values.
+    /// Encodes a Parquet data page: the repetition and definition levels that `column` has,
+    /// followed by the values.
     ///
-    /// `self.values` starts with `reserved_len` unused bytes. If the levels fit there, the values need no copy.
+    /// `self.values` starts with `reserved_len` unused bytes. If the levels fit there, the values
+    /// need no copy.
     pub(super) fn into_bytes(mut self, column: &ColumnDescriptor) -> Bytes {
         let mut levels = Vec::new();
         if column.max_rep_level() > 0 {
@@ -111,13 +115,15 @@ impl LeafColumn {
         }
     }
 
-    /// Starts the row with the index `row` in this column, after nulls for any skipped rows. Starts a new Parquet page if the `len` bytes of the row's value would overfill the current one.
+    /// Starts the row with the index `row` in this column, after nulls for any skipped rows. Starts
+    /// a new Parquet page if the `len` bytes of the row's value would overfill the current one.
     fn start_row(&mut self, row: u32, len: usize) {
         self.pad_with_nulls(row);
         self.rows += 1;
         let page_bytes = self.page.values.len() - self.page.reserved_len;
         if page_bytes + len > PAGE_BYTES && page_bytes > 0 {
-            // Space before the values is reserved for the page's levels. The capacity is a guess from the size of the last page.
+            // Space before the values is reserved for the page's levels. The capacity is a guess
+            // from the size of the last page.
             let mut values =
                 Vec::with_capacity(LEVELS_RESERVED_BYTES + PAGE_BYTES.min(2 * page_bytes).max(len));
             values.resize(LEVELS_RESERVED_BYTES, 0);
@@ -131,7 +137,8 @@ impl LeafColumn {
         }
     }
 
-    /// Appends a value of fixed width. Returns about how many bytes it takes, as do the methods below.
+    /// Appends a value of fixed width. Returns about how many bytes it takes, as do the methods
+    /// below.
     fn push_fixed<const N: usize>(&mut self, row: u32, value: [u8; N]) -> usize {
         self.start_row(row, N);
         self.page.definitions.push(1, 1);
@@ -146,13 +153,15 @@ impl LeafColumn {
         self.push_fixed(row, value.to_le_bytes())
     }
 
-    /// Appends the unscaled value of a decimal with at most `precision` digits. Returns about how many bytes it takes.
+    /// Appends the unscaled value of a decimal with at most `precision` digits. Returns about how
+    /// many bytes it takes.
     fn push_decimal(&mut self, row: u32, unscaled: i128, precision: u8) -> usize {
         match decimal_storage(precision) {
             Physical::INT32 => self.push_fixed(row, (unscaled as i32).to_le_bytes()),
             Physical::INT64 => self.push_long(row, unscaled as i64),
             _ => {
-                // Readers expect the shortest two's complement form. So drop the leading bytes that only repeat the sign, but keep one sign bit.
+                // Readers expect the shortest two's complement form. So drop the leading bytes that
+                // only repeat the sign, but keep one sign bit.
                 let sign_extension_bytes =
                     ((unscaled ^ (unscaled >> 127)).leading_zeros() as usize - 1) / 8;
                 self.push_bytes(row, unscaled.to_be_bytes().get(sign_extension_bytes..))
@@ -181,7 +190,8 @@ impl LeafColumn {
         self.push_entry(1, value)
     }
 
-    /// Appends a Parquet definition level and, unless `value` is null, a byte array to the current row. Returns about how many bytes that takes.
+    /// Appends a Parquet definition level and, unless `value` is null, a byte array to the current
+    /// row. Returns about how many bytes that takes.
     fn push_entry(&mut self, definition_level: u8, value: Option<&[u8]>) -> usize {
         self.page.definitions.push(definition_level, 1);
         self.page.count += 1;
@@ -217,7 +227,8 @@ impl RowGroup {
         }
     }
 
-    /// Appends a record's fixed fields, headers and decoded cells to the columns of this row group, and counts their size.
+    /// Appends a record's fixed fields, headers and decoded cells to the columns of this row group,
+    /// and counts their size.
     pub(crate) fn push(&mut self, row: &Row<'_>) {
         let [
             offset,
@@ -260,7 +271,8 @@ impl RowGroup {
                 Cell::Null => 0,
                 Cell::Boolean(cell_value) => leaf.push_boolean(row_index, *cell_value),
                 Cell::Int(cell_value) => leaf.push_fixed(row_index, cell_value.to_le_bytes()),
-                // Unsigned values get no statistics, because `push_long` would compare them as signed.
+                // Unsigned values get no statistics, because `push_long` would compare them as
+                // signed.
                 Cell::Long(cell_value) if *kind == ColumnType::UnsignedLong => {
                     leaf.push_fixed(row_index, cell_value.to_le_bytes())
                 }

@@ -1,4 +1,5 @@
-//! The columns of a file in Parquet's types. The order of the leaves is that of [`super::RowGroup`].
+//! The columns of a file in Parquet's types. The order of the leaves is that of
+//! [`super::RowGroup`].
 
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ pub(super) fn build_schema(layout: &ColumnLayout) -> Result<SchemaDescPtr> {
     Ok(Arc::new(SchemaDescriptor::new(Arc::new(root))))
 }
 
-/// Recovers the columns of decoded fields, which follow the fixed columns, from the Parquet schema of an exported file. Skips a column whose type no export writes.
+/// Recovers the columns of decoded fields, which follow the fixed columns, from the Parquet schema
+/// of an exported file. Skips a column whose type no export writes.
 pub(super) fn schema_columns(schema: &SchemaDescriptor) -> Vec<Column> {
     use ColumnType::{
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,
@@ -107,7 +109,8 @@ pub(super) fn decimal_storage(precision: u8) -> Physical {
     }
 }
 
-/// Builds the Parquet type of a primitive column, with the physical and the logical type for `kind`.
+/// Builds the Parquet type of a primitive column, with the physical and the logical type for
+/// `kind`.
 fn primitive_type(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
     let mut decimal_precision = -1;
     let mut decimal_scale = -1;

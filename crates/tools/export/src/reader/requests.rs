@@ -13,7 +13,8 @@ use crate::limits::{FETCH_BYTES, FETCH_BYTES_MIN, WAIT};
 
 /// The last version of Fetch that names its topics.
 const LAST_FETCH_VERSION_BY_NAME: i16 = 12;
-/// The `min_bytes` of an export that follows a live topic. It would otherwise cost the broker a fetch for each produce.
+/// The `min_bytes` of an export that follows a live topic. It would otherwise cost the broker a
+/// fetch for each produce.
 const FOLLOW_BYTES_MIN: i32 = 256 << 10;
 
 pub(super) enum LeaderResponse {
@@ -74,9 +75,11 @@ pub(super) struct FetchMode {
     pub(super) is_throttled: bool,
 }
 
-/// Sends a `read_committed` Fetch for the partitions of one leader, and returns their data with the throttle time.
+/// Sends a `read_committed` Fetch for the partitions of one leader, and returns their data with the
+/// throttle time.
 ///
-/// With a zero `max_wait`, the broker responds empty only if there are no records. Otherwise it may do so while it loads them from tiered storage.
+/// With a zero `max_wait`, the broker responds empty only if there are no records. Otherwise it may
+/// do so while it loads them from tiered storage.
 pub(super) async fn fetch(
     cluster: &Cluster,
     connection: &Connection,
@@ -93,7 +96,8 @@ pub(super) async fn fetch(
         max_version.min(LAST_FETCH_VERSION_BY_NAME)
     };
     let topic_id = topic.id.unwrap_or_default();
-    // The nodes share one memory budget. A throttling node gets 0 here, which becomes the minimum size below.
+    // The nodes share one memory budget. A throttling node gets 0 here, which becomes the minimum
+    // size below.
     let bytes_per_node = if mode.is_throttled {
         0
     } else {

@@ -1,7 +1,8 @@
 //! Detects a log that was truncated and has grown again, as after a restore from a backup.
 //!
-//! There are two signs: the last exported record has changed, or a record below the cursor is later than all that were
-//! read. Compaction can take the first. The second needs producers that give their records the current time.
+//! There are two signs: the last exported record has changed, or a record below the cursor is later
+//! than all that were read. Compaction can take the first. The second needs producers that give
+//! their records the current time.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::error::ExportError;
 use crate::limits::HIDDEN_MAX;
 
 impl TopicReader {
-    /// For each partition, an upper bound of its records' timestamps: the largest one, or the current time if that is later.
+    /// For each partition, an upper bound of its records' timestamps: the largest one, or the
+    /// current time if that is later.
     pub(super) async fn max_timestamps(&self) -> Result<Vec<i64>, ClientError> {
         let queries = (0..self.states.len())
             .map(|index| (self.topic_partition(index), OffsetSpec::MaxTimestamp));
@@ -41,9 +43,11 @@ impl TopicReader {
             .collect())
     }
 
-    /// Fails if the log was truncated and rewritten since it was exported. `bytes` are the log's batches from the last exported record on.
+    /// Fails if the log was truncated and rewritten since it was exported. `bytes` are the log's
+    /// batches from the last exported record on.
     ///
-    /// Compares that record with its stored checksum. If the record is gone, or if offsets without exported records follow it, searches for rewritten records by timestamp.
+    /// Compares that record with its stored checksum. If the record is gone, or if offsets without
+    /// exported records follow it, searches for rewritten records by timestamp.
     pub(super) async fn verify_log(
         &mut self,
         partition: usize,
@@ -64,9 +68,12 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Looks for a record that was written after a log truncation, and returns its offset. Such a record lies below the export's position, but has a later timestamp than all exported records.
+    /// Looks for a record that was written after a log truncation, and returns its offset. Such a
+    /// record lies below the export's position, but has a later timestamp than all exported
+    /// records.
     ///
-    /// A record that consumers never get proves nothing, because no export has seen it. The search skips up to `HIDDEN_MAX` of those.
+    /// A record that consumers never get proves nothing, because no export has seen it. The search
+    /// skips up to `HIDDEN_MAX` of those.
     async fn find_rewritten_offset(&self, partition: usize) -> Result<Option<i64>, ExportError> {
         let Cursor {
             next_offset,
@@ -105,9 +112,11 @@ impl TopicReader {
         Ok(None)
     }
 
-    /// Whether a `read_committed` consumer never gets the record at `offset`. This fetches that offset to find out.
+    /// Whether a `read_committed` consumer never gets the record at `offset`. This fetches that
+    /// offset to find out.
     ///
-    /// ListOffsets by timestamp can return such a record. An example is a record with delayed delivery, which the broker hides at its original offset.
+    /// ListOffsets by timestamp can return such a record. An example is a record with delayed
+    /// delivery, which the broker hides at its original offset.
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let topic_partition = self.topic_partition(partition);
         let Some(leader) = self
@@ -146,7 +155,8 @@ impl TopicReader {
             return Ok(false);
         };
         requests::check_error_code("Fetch", &topic_partition, data.error_code)?;
-        // A record at or above the last stable offset is only withheld until the open transactions end.
+        // A record at or above the last stable offset is only withheld until the open transactions
+        // end.
         let is_unstable = (0..=offset).contains(&data.last_stable_offset);
         Ok(!is_unstable
             && self
@@ -155,7 +165,9 @@ impl TopicReader {
                 .is_none())
     }
 
-    /// Builds the error for a log that was truncated at `offset` or before. Also stores the truncation point in the output directory, so that the next run continues there. The error names the exported files that reach beyond that point.
+    /// Builds the error for a log that was truncated at `offset` or before. Also stores the
+    /// truncation point in the output directory, so that the next run continues there. The error
+    /// names the exported files that reach beyond that point.
     pub(super) async fn truncation_error(&mut self, partition: usize, offset: i64) -> ExportError {
         // A recreated topic with the same name looks like a truncated log.
         if let Err(error @ ExportError::TopicIdMismatch(_)) = self.refresh_metadata().await {

@@ -17,13 +17,15 @@ use crate::limits::{
 use crate::options::SchemaSource;
 use crate::widening;
 
-/// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot hold.
+/// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot
+/// hold.
 const MILLIS_MAX: u64 = 9_000_000_000_000_000;
 
 /// The schema ids of a key and a value, with their payloads.
 pub(super) type SchemaIds<'a> = [Option<(SchemaId, Cow<'a, [u8]>)>; 2];
 
-/// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start of the bytes.
+/// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start
+/// of the bytes.
 pub(super) fn schema_ids<'a>(record: &Record<'a>) -> SchemaIds<'a> {
     [
         (RecordSide::Key, record.key),
@@ -52,7 +54,9 @@ pub(super) struct DecodedRecord {
 }
 
 impl DecodedRecord {
-    /// Converts each cell to the type of its column, which another schema version may have widened. If a conversion is inexact, clears `replaces_value`, so that the record's raw value is exported too.
+    /// Converts each cell to the type of its column, which another schema version may have widened.
+    /// If a conversion is inexact, clears `replaces_value`, so that the record's raw value is
+    /// exported too.
     pub(super) fn widen(&mut self, layout: &ColumnLayout) {
         for (index, kind, cell) in &mut self.cells {
             if let Some(column) = layout
@@ -97,9 +101,11 @@ impl FieldColumns {
 
 struct CachedSchema {
     schema: Arc<Schema>,
-    /// Whether the record's id surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
+    /// Whether the record's id surely names this schema. A plain number may by accident begin with
+    /// the id of a schema, and fit it.
     is_certain_match: bool,
-    /// By the index of the schema's message type. `None` for one that would exceed the limit of columns.
+    /// By the index of the schema's message type. `None` for one that would exceed the limit of
+    /// columns.
     columns_by_message: HashMap<usize, Option<FieldColumns>>,
 }
 
@@ -117,7 +123,8 @@ pub(super) struct Decoder {
 impl Decoder {
     /// Looks up and caches the schemas that [`Decoder::decode`] needs for a record's key and value.
     ///
-    /// Random bytes can look like a schema id. So after many failed lookups, an implausible id is looked up only when it repeats.
+    /// Random bytes can look like a schema id. So after many failed lookups, an implausible id is
+    /// looked up only when it repeats.
     pub(super) async fn load_schemas(
         &mut self,
         schema_ids: &SchemaIds<'_>,
@@ -187,7 +194,8 @@ impl Decoder {
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        // Ignore an unknown id: a plain numeric key can begin with a zero byte too, and so look like a schema id. The raw key is always exported, so nothing is lost.
+        // Ignore an unknown id: a plain numeric key can begin with a zero byte too, and so look
+        // like a schema id. The raw key is always exported, so nothing is lost.
         let Some(cached) = self.schema_cache.get(&schema_id) else {
             return Ok(());
         };
@@ -208,7 +216,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes a record's value with its cached schema, and adds the schema id and the fields to `decoded` as cells. The error is the text for the output column `decode_error`.
+    /// Decodes a record's value with its cached schema, and adds the schema id and the fields to
+    /// `decoded` as cells. The error is the text for the output column `decode_error`.
     fn decode_value(
         &mut self,
         schema_id: SchemaId,

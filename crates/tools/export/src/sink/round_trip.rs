@@ -1,5 +1,5 @@
-//! For each type of Avro, Protobuf and JSON Schema, a value survives writing, decoding, writing again and both exports
-//! with all its digits, or is refused.
+//! For each type of Avro, Protobuf and JSON Schema, a value survives writing, decoding, writing
+//! again and both exports with all its digits, or is refused.
 //!
 //! An export may also keep the record's bytes, with an error or beside a column that is too narrow.
 
@@ -304,7 +304,8 @@ fn document(field: &str) -> String {
     format!(r#"{{"f":{field}}}"#)
 }
 
-/// The record for a value that survives decoding and writing again. `None` if the writer may refuse it, and does.
+/// The record for a value that survives decoding and writing again. `None` if the writer may refuse
+/// it, and does.
 fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
     let payload = match write(schema, &document(&case.written)) {
         Ok(payload) => payload,
@@ -323,8 +324,9 @@ fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(SchemaId::Id(0).prepend_to(&payload)))
 }
 
-/// Whether the exported value equals the JSON value `wanted`, apart from digits that a column of this `kind` is too coarse to store.
-/// The schemas of these tests have the value in a field named `f`.
+/// Whether the exported value equals the JSON value `wanted`, apart from digits that a column of
+/// this `kind` is too coarse to store. The schemas of these tests have the value in a field named
+/// `f`.
 fn lacks_only_precision(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
     /// The length of a JSON timestamp up to its microseconds, with the opening quote.
     const UP_TO_MICROS: usize = "\"2000-01-01T00:00:00.000000".len();
@@ -339,8 +341,9 @@ fn lacks_only_precision(row: &Exported, kind: schemas::ColumnType, wanted: &str)
     }
 }
 
-/// Exports generated values of every type of `language`, in every nesting and both formats, and asserts that each reads back unchanged or,
-/// if its column cannot hold it, that the record's bytes are kept.
+/// Exports generated values of every type of `language`, in every nesting and both formats, and
+/// asserts that each reads back unchanged or, if its column cannot hold it, that the record's bytes
+/// are kept.
 async fn check(language: Language) {
     let mut dice = Dice(1);
     let mut faults = Vec::new();

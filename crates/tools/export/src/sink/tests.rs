@@ -120,7 +120,8 @@ fn offsets(sim: &Sim) -> Option<Vec<i64>> {
     Some(offsets)
 }
 
-/// Kills a run at each of its changes, and cuts the power during the next. Returns whether all records survive.
+/// Kills a run at each of its changes, and cuts the power during the next. Returns whether all
+/// records survive.
 async fn survives_crashes(format: Format, lie: Option<SkippedSyncs>) -> bool {
     let whole = Sim::new(0);
     assert!(export(&whole, format).await.unwrap().files > 2);

@@ -24,7 +24,8 @@ const OPTIONS: [(&str, &[&str]); 13] = [
     ("user", &[]),
 ];
 
-/// Options about pools, timeouts, caches and the choice of a host. The relay has its own, and always checks the certificate.
+/// Options about pools, timeouts, caches and the choice of a host. The relay has its own, and
+/// always checks the certificate.
 #[rustfmt::skip]
 const IGNORED_OPTIONS: &[&str] = &[
     // libpq
@@ -46,7 +47,8 @@ const IGNORED_OPTIONS: &[&str] = &[
     "targetServerType", "tcpKeepAlive", "tcpNoDelay", "useUnicode",
 ];
 
-/// The settings by their names in [`OPTIONS`]. `host` has all hosts with commas between, each perhaps with its port.
+/// The settings by their names in [`OPTIONS`]. `host` has all hosts with commas between, each
+/// perhaps with its port.
 pub(super) type Settings = BTreeMap<&'static str, String>;
 
 /// Whether an error may name an unknown option of a URL.
@@ -57,7 +59,8 @@ enum OptionNames {
     Hide,
 }
 
-/// Parses a PostgreSQL URL into libpq's settings. No error quotes a value, because that may be a password.
+/// Parses a PostgreSQL URL into libpq's settings. No error quotes a value, because that may be a
+/// password.
 pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
     let rest = strip_scheme(url).ok_or("give a URL such as postgres://USER@HOST/DATABASE")?;
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -66,7 +69,8 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
 
     let may_contain_at_sign =
         |option: &str| option.starts_with("user=") || option.starts_with("password=");
-    // These come from a password with unescaped characters, whose parts could end up in an error message.
+    // These come from a password with unescaped characters, whose parts could end up in an error
+    // message.
     if user_info.contains(['@', '/'])
         || options
             .iter()
@@ -86,7 +90,8 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
     let mut settings =
         Settings::from_iter(parts.map(|(name, value)| (name, percent_decode(value))));
 
-    // With an unescaped `&` in a password, its rest looks like an unknown option. So no error may name that.
+    // With an unescaped `&` in a password, its rest looks like an unknown option. So no error may
+    // name that.
     let names = if query.contains("password=") {
         OptionNames::Hide
     } else {
@@ -100,8 +105,8 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// Returns what follows `SCHEME://`, or `None` if the scheme is not PostgreSQL's. Also strips the quotes and the `NAME=` around a URL
-/// that was pasted from a file of variables or a command.
+/// Returns what follows `SCHEME://`, or `None` if the scheme is not PostgreSQL's. Also strips the
+/// quotes and the `NAME=` around a URL that was pasted from a file of variables or a command.
 fn strip_scheme(url: &str) -> Option<&str> {
     let (prefix, rest) = url.trim().trim_end_matches(['"', '\'']).split_once("://")?;
     let scheme = prefix.rsplit([' ', '=', '"', '\'', ':']).next()?;
@@ -114,7 +119,8 @@ fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Maps the `name=value` options in the query of a PostgreSQL URL to libpq's settings. Accepts the aliases of JDBC, Prisma and asyncpg, ignores their tuning options, and rejects all others.
+/// Maps the `name=value` options in the query of a PostgreSQL URL to libpq's settings. Accepts the
+/// aliases of JDBC, Prisma and asyncpg, ignores their tuning options, and rejects all others.
 ///
 /// `names` says whether the error may name an unknown option, which could be a part of a password.
 fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String> {

@@ -19,7 +19,8 @@ type VersionKey = (String, i32);
 /// What the source has.
 #[derive(Debug, Default)]
 pub struct RegistryContents {
-    /// The settings that Walser does not support, each as its owner (a subject, or the registry) and its name.
+    /// The settings that Walser does not support, each as its owner (a subject, or the registry)
+    /// and its name.
     pub(super) unsupported_settings: Vec<(String, String)>,
     pub(super) config: Config,
     /// One for each subject.
@@ -66,7 +67,8 @@ pub enum RuleSetPolicy {
 }
 
 impl<'a> ImportPlan<'a> {
-    /// Plans the steps that copy the schemas of one registry, `source`, into `target` with their ids and version numbers. Records in `problems` what would stop the import.
+    /// Plans the steps that copy the schemas of one registry, `source`, into `target` with their
+    /// ids and version numbers. Records in `problems` what would stop the import.
     ///
     /// Rule sets cannot be copied. `rule_set_policy` says what happens to them.
     pub async fn build(
@@ -152,7 +154,8 @@ impl<'a> ImportPlan<'a> {
         plan.steps
             .extend(deferred_deletions.into_iter().rev().map(ImportStep::Delete));
         plan.plan_configs(source, target).await?;
-        // A read-only subject is rejected, because it would lose that mode if the import were killed.
+        // A read-only subject is rejected, because it would lose that mode if the import were
+        // killed.
         let changed_subjects =
             BTreeSet::from_iter(plan.steps.iter().filter_map(ImportStep::subject));
         for subject in changed_subjects {
@@ -168,7 +171,8 @@ impl<'a> ImportPlan<'a> {
         self.problems.push(problem);
     }
 
-    /// Reports a schema version's rule set, if it has one: as a note if the import drops rule sets, and otherwise as a problem.
+    /// Reports a schema version's rule set, if it has one: as a note if the import drops rule sets,
+    /// and otherwise as a problem.
     fn report_rule_set(&mut self, version: &Version, policy: RuleSetPolicy) {
         let rule_lists = version
             .definition
@@ -190,7 +194,8 @@ impl<'a> ImportPlan<'a> {
         }
     }
 
-    /// Sorts the schema versions so that each comes after the earlier ones of its subject, and after those that it references. Rejects a version whose reference is missing or cyclic.
+    /// Sorts the schema versions so that each comes after the earlier ones of its subject, and
+    /// after those that it references. Rejects a version whose reference is missing or cyclic.
     fn sort_versions(&mut self, source: &'a RegistryContents) -> Vec<&'a Version> {
         let mut ordered = Vec::new();
         let mut seen = BTreeSet::new();
@@ -234,7 +239,9 @@ impl<'a> ImportPlan<'a> {
         ordered
     }
 
-    /// Adds the steps that copy the compatibility and normalize settings. The target's global settings change only if it has no other subjects, which would inherit them. Otherwise the source's global settings are set on each copied subject.
+    /// Adds the steps that copy the compatibility and normalize settings. The target's global
+    /// settings change only if it has no other subjects, which would inherit them. Otherwise the
+    /// source's global settings are set on each copied subject.
     async fn plan_configs(
         &mut self,
         source: &'a RegistryContents,
@@ -307,7 +314,8 @@ enum Presence {
     Absent,
 }
 
-/// Returns why the `target` registry cannot have this schema version with the source's id and schema, or `None` if it can.
+/// Returns why the `target` registry cannot have this schema version with the source's id and
+/// schema, or `None` if it can.
 async fn find_conflict(
     source: &RegistryContents,
     target: &RegistryClient,
@@ -384,7 +392,8 @@ async fn find_conflict(
     })
 }
 
-/// Returns the metadata unless it is empty at every depth. Registries differ in whether they show empty metadata.
+/// Returns the metadata unless it is empty at every depth. Registries differ in whether they show
+/// empty metadata.
 pub(super) fn non_empty(metadata: Option<&Value>) -> Option<&Value> {
     metadata.filter(|value| match value {
         Value::Object(fields) => fields

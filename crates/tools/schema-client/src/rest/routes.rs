@@ -1,4 +1,5 @@
-//! The request of Confluent's API for each call, and the differences between the responses of servers.
+//! The request of Confluent's API for each call, and the differences between the responses of
+//! servers.
 
 use std::fmt::Display;
 
@@ -22,7 +23,9 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Builds the request of Confluent's REST API for a schema registry call. That API cannot return a schema together with its references, so for `Call::Bundle` this requests only the root schema.
+    /// Builds the request of Confluent's REST API for a schema registry call. That API cannot
+    /// return a schema together with its references, so for `Call::Bundle` this requests only the
+    /// root schema.
     pub(super) fn for_call(call: &RegistryCall) -> Request {
         let without_body = |method, target| Request {
             method,
@@ -221,7 +224,8 @@ fn without_unset_fields(mut body: Value) -> Value {
     body
 }
 
-/// Converts the response of a Confluent-compatible registry to the JSON of the type that `call` returns. A config keeps the original response under `whole`.
+/// Converts the response of a Confluent-compatible registry to the JSON of the type that `call`
+/// returns. A config keeps the original response under `whole`.
 pub(super) fn normalize_response(call: &RegistryCall, mut response: Value) -> Value {
     match call {
         RegistryCall::Config { .. }

@@ -1,4 +1,5 @@
-//! Starts and stops the listeners of AMQP 0-9-1 and 1.0. `amqp_driver.rs` has the queues behind them.
+//! Starts and stops the listeners of AMQP 0-9-1 and 1.0. `amqp_driver.rs` has the queues behind
+//! them.
 
 use broker::config::Protocol;
 
@@ -44,7 +45,8 @@ mod built {
             Ok(())
         }
 
-        /// Starts to accept AMQP connections on the bound sockets, and registers each listener with the management API.
+        /// Starts to accept AMQP connections on the bound sockets, and registers each listener with
+        /// the management API.
         fn serve(&mut self, context: &ServeContext<'_>) {
             let new_service = || amqp::service(context.gateway.clone(), context.open_files_max);
             self.service = start_server(&mut self.sockets, new_service, |service, socket, tls| {
@@ -53,7 +55,8 @@ mod built {
             });
         }
 
-        /// Takes part in the node's phased shutdown: first stops accepting connections, and in a later phase ends the open ones.
+        /// Takes part in the node's phased shutdown: first stops accepting connections, and in a
+        /// later phase ends the open ones.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::StopAccepting

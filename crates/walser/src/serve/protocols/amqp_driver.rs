@@ -1,6 +1,7 @@
 //! Starts the driver of the queues that AMQP and STOMP share.
 //!
-//! It stands before both in the list, so that their connections end cleanly before their listeners cut them off.
+//! It stands before both in the list, so that their connections end cleanly before their listeners
+//! cut them off.
 
 use broker::Broker;
 

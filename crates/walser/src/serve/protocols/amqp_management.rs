@@ -73,7 +73,8 @@ mod built {
             Ok(())
         }
 
-        /// Starts an HTTP server on the bound sockets, with the routes of RabbitMQ's Prometheus endpoint or of its management API. Registers each listener under RabbitMQ's name for it.
+        /// Starts an HTTP server on the bound sockets, with the routes of RabbitMQ's Prometheus
+        /// endpoint or of its management API. Registers each listener under RabbitMQ's name for it.
         fn serve(&mut self, context: &ServeContext<'_>) {
             let routes = if IS_METRICS {
                 amqp::prometheus::additions
@@ -97,7 +98,8 @@ mod built {
             });
         }
 
-        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load balancers choose other nodes, and in a later phase stops the HTTP server.
+        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load
+        /// balancers choose other nodes, and in a later phase stops the HTTP server.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::FailReadiness

@@ -47,7 +47,9 @@ mod built {
     }
 
     impl Adapter for Http {
-        /// Binds the HTTP listeners, and records the web console's URL for each. If no setting names a listener, a port in use is replaced by a free one, and a failure to bind is only a warning.
+        /// Binds the HTTP listeners, and records the web console's URL for each. If no setting
+        /// names a listener, a port in use is replaced by a free one, and a failure to bind is only
+        /// a warning.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             let config = binder.config;
@@ -74,7 +76,8 @@ mod built {
                         );
                         continue;
                     }
-                    // `--port` does not help here, so this is reported as a mistake in the settings.
+                    // `--port` does not help here, so this is reported as a mistake in the
+                    // settings.
                     Err(error) => {
                         let advice = listen_error(&listener, &error).to_string();
                         return Err(invalid_setting("http.listeners", &spec, &advice));
@@ -99,13 +102,15 @@ mod built {
             Ok(())
         }
 
-        /// While the node still waits for its cluster, responds on every HTTP listener with what it waits for.
+        /// While the node still waits for its cluster, responds on every HTTP listener with what it
+        /// waits for.
         fn serve_during_startup<'a>(
             &'a mut self,
             waiting_node: &'a NodeInStartup,
         ) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
-                // An ordinary restart is over by then, and the requests that came meanwhile are served.
+                // An ordinary restart is over by then, and the requests that came meanwhile are
+                // served.
                 env::clock::sleep(STARTUP_RESPONSE_DELAY).await;
 
                 let mut serving: Vec<EndlessFuture<'_>> = Vec::new();
@@ -116,7 +121,8 @@ mod built {
             }))
         }
 
-        /// Starts the HTTP server on the bound sockets, with the routes that the other protocols add.
+        /// Starts the HTTP server on the bound sockets, with the routes that the other protocols
+        /// add.
         fn serve(&mut self, context: &ServeContext<'_>) {
             let new_server = || {
                 Server::new(
@@ -128,7 +134,8 @@ mod built {
             self.server = start_server(&mut self.sockets, new_server, Server::listen);
         }
 
-        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load balancers choose other nodes, and in a later phase stops the HTTP server.
+        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load
+        /// balancers choose other nodes, and in a later phase stops the HTTP server.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::FailReadiness
@@ -144,7 +151,8 @@ mod built {
         }
     }
 
-    /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or has a path or a wildcard.
+    /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or
+    /// has a path or a wildcard.
     fn check_http_settings(settings: &HttpConfig) -> Result<(), StartError> {
         let prefix = &settings.path_prefix;
         if !prefix
@@ -183,7 +191,8 @@ mod built {
         })
     }
 
-    /// Parses an item of `http.listeners`. Rejects a listener that other machines could reach without TLS and authentication, unless insecure listeners are allowed.
+    /// Parses an item of `http.listeners`. Rejects a listener that other machines could reach
+    /// without TLS and authentication, unless insecure listeners are allowed.
     fn parse_listener(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
         let listener = Listener::parse(text).or_else(|| Listener::parse(&format!("http://{text}")));
         let Some(listener) =

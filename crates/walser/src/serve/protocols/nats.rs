@@ -1,4 +1,5 @@
-//! Starts and stops NATS over TCP and WebSocket, and tells the cluster where clients reach this node.
+//! Starts and stops NATS over TCP and WebSocket, and tells the cluster where clients reach this
+//! node.
 
 use broker::Broker;
 use broker::config::Protocol;
@@ -76,7 +77,8 @@ mod built {
             additions.routes.push(nats::routes);
         }
 
-        /// Starts the NATS server on the bound TCP and WebSocket sockets, if there are any. It advertises the first TCP socket.
+        /// Starts the NATS server on the bound TCP and WebSocket sockets, if there are any. It
+        /// advertises the first TCP socket.
         fn serve(&mut self, context: &ServeContext<'_>) {
             if self.tcp_sockets.is_empty() && self.websocket_sockets.is_empty() {
                 return;
@@ -106,7 +108,9 @@ mod built {
         }
     }
 
-    /// Returns the address to advertise to NATS clients: the configured one, or else `bound_address`. A wildcard address is useless to clients, so it gets the host of an advertised Kafka listener, preferably not the inter-broker one.
+    /// Returns the address to advertise to NATS clients: the configured one, or else
+    /// `bound_address`. A wildcard address is useless to clients, so it gets the host of an
+    /// advertised Kafka listener, preferably not the inter-broker one.
     fn advertised_address(config: &BrokerConfig, bound_address: SocketAddr) -> String {
         if let Some(address) = &config.nats.advertised {
             return address.clone();

@@ -20,7 +20,8 @@ struct Notify {
 }
 
 impl Adapter for Notify {
-    /// Loads the channels that deliver notifications, so that a mistake in their file fails the start before it changes anything.
+    /// Loads the channels that deliver notifications, so that a mistake in their file fails the
+    /// start before it changes anything.
     #[env::boxed]
     async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
         if let Some(file) = &binder.config.notify.channels_file {

@@ -1,4 +1,5 @@
-//! Starts the schema registry. Every build stores schemas, but only one with the feature `registry` serves their API.
+//! Starts the schema registry. Every build stores schemas, but only one with the feature `registry`
+//! serves their API.
 
 use env::Env;
 use gateway::Gateway;

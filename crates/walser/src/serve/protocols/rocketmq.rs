@@ -32,8 +32,8 @@ const REMOTING_LISTENERS: ListenerSetting = ListenerSetting {
     read_addresses: |config| config.rocketmq.remoting_listeners.clone(),
 };
 
-/// Whether this node has transactional messages of RocketMQ to check. RocketMQ leaves no other trace in the metadata, and without its
-/// driver these transactions would stay open.
+/// Whether this node has transactional messages of RocketMQ to check. RocketMQ leaves no other
+/// trace in the metadata, and without its driver these transactions would stay open.
 fn has_transactions_to_check(broker: &Broker) -> bool {
     !broker.drivers().delays.partitions_to_check().is_empty()
 }
@@ -60,7 +60,8 @@ mod built {
     }
 
     impl Adapter for RocketMq {
-        /// Binds the listeners for RocketMQ's gRPC protocol and for its classic Remoting protocol, and validates the advertised Remoting address.
+        /// Binds the listeners for RocketMQ's gRPC protocol and for its classic Remoting protocol,
+        /// and validates the advertised Remoting address.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             self.grpc_sockets = binder.bind(&GRPC_LISTENERS).await?;
@@ -81,7 +82,8 @@ mod built {
             rocketmq::attach(gateway);
         }
 
-        /// Starts the servers for RocketMQ's gRPC and Remoting protocols, each only if it has bound sockets.
+        /// Starts the servers for RocketMQ's gRPC and Remoting protocols, each only if it has bound
+        /// sockets.
         fn serve(&mut self, context: &ServeContext<'_>) {
             let new_server = || Server::new(context.gateway.clone());
             self.grpc_server = start_server(&mut self.grpc_sockets, new_server, Server::listen);

@@ -44,7 +44,8 @@ mod built {
             Ok(())
         }
 
-        /// Starts to accept STOMP connections on the bound sockets, and registers each listener with the management API.
+        /// Starts to accept STOMP connections on the bound sockets, and registers each listener
+        /// with the management API.
         fn serve(&mut self, context: &ServeContext<'_>) {
             let new_service =
                 || amqp::stomp::service(context.gateway.clone(), context.open_files_max);
@@ -54,7 +55,8 @@ mod built {
             });
         }
 
-        /// Takes part in the node's phased shutdown: first stops accepting connections, and in a later phase ends the open ones.
+        /// Takes part in the node's phased shutdown: first stops accepting connections, and in a
+        /// later phase ends the open ones.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::StopAccepting

@@ -1,6 +1,7 @@
 //! `walser backup restore --data-dir`: writes the data directory of a new cluster.
 //!
-//! The unfinished directory has a marker file that names its backup, so that the same command can resume an interrupted restore.
+//! The unfinished directory has a marker file that names its backup, so that the same command can
+//! resume an interrupted restore.
 
 use std::path::Path;
 
@@ -30,7 +31,8 @@ const MARKER_FILE: &str = "restore.json";
 const MARKER_BYTES_MAX: u64 = 64 << 20;
 const INCOMPLETE_ADVICE: &str = "--incomplete restores all the rest";
 
-/// Records which backup a data directory was restored from. The file stays there, so that an incomplete restore can be recognized later.
+/// Records which backup a data directory was restored from. The file stays there, so that an
+/// incomplete restore can be recognized later.
 #[derive(Serialize, Deserialize)]
 struct RestoreMarker {
     backup: String,
@@ -55,7 +57,8 @@ impl RestoreMarker {
     }
 }
 
-/// Restores a backup into the data directory of a new single-node cluster. A marker file in the unfinished directory lets the same command resume an interrupted restore.
+/// Restores a backup into the data directory of a new single-node cluster. A marker file in the
+/// unfinished directory lets the same command resume an interrupted restore.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -203,7 +206,10 @@ pub(super) async fn restore(
     )
 }
 
-/// Replaces the users, ACLs and notifications in `backup` and in its metadata `image` with those of a newer backup, so that a restore does not bring back access that was withdrawn since. Uses the backup `access_id`, or else the cluster's newest. Returns the id of that backup, or `None` if nothing was replaced.
+/// Replaces the users, ACLs and notifications in `backup` and in its metadata `image` with those of
+/// a newer backup, so that a restore does not bring back access that was withdrawn since. Uses the
+/// backup `access_id`, or else the cluster's newest. Returns the id of that backup, or `None` if
+/// nothing was replaced.
 async fn apply_newer_access(
     bucket: &Bucket,
     backup: &mut Backup,
@@ -237,7 +243,8 @@ async fn apply_newer_access(
     Ok(Some(newer.id))
 }
 
-/// Checks that a new restore overwrites nothing, and that the disk has enough free space for the backup.
+/// Checks that a new restore overwrites nothing, and that the disk has enough free space for the
+/// backup.
 fn check_fresh_restore(
     new_dir: &NewDataDir<'_>,
     disk: &dyn Disk,
@@ -254,7 +261,8 @@ fn check_fresh_restore(
     }
 }
 
-/// Prints the start and end offset of each partition in the backup. Leaves out the empty partitions of internal topics.
+/// Prints the start and end offset of each partition in the backup. Leaves out the empty partitions
+/// of internal topics.
 fn print_offset_ranges(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
     if backup.selection != backup::TopicSelection::default() {
         eprintln!(
@@ -301,7 +309,8 @@ fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::
     ))
 }
 
-/// Builds the metadata operations that give the new cluster the backup's metadata `image`. They also suspend retention, so that it deletes no restored records.
+/// Builds the metadata operations that give the new cluster the backup's metadata `image`. They
+/// also suspend retention, so that it deletes no restored records.
 fn bootstrap_operations(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
     let config_change = ConfigChange::Incremental(vec![
         (
@@ -339,8 +348,8 @@ struct LogRestorer<'a> {
 }
 
 impl LogRestorer<'_> {
-    /// Restores the logs of all partitions. Continues after a failed partition, and fails at the end. Returns a description of each lost
-    /// object that it has skipped.
+    /// Restores the logs of all partitions. Continues after a failed partition, and fails at the
+    /// end. Returns a description of each lost object that it has skipped.
     async fn restore_all(&self, backup: &Backup) -> Result<Vec<String>, Failure> {
         let mut skipped = Vec::new();
         let mut failures = Vec::new();
@@ -366,7 +375,8 @@ impl LogRestorer<'_> {
             .map(|()| skipped)
     }
 
-    /// Restores the log of one partition from the bucket, with its topic's settings. Returns a description of each lost object that it has skipped.
+    /// Restores the log of one partition from the bucket, with its topic's settings. Returns a
+    /// description of each lost object that it has skipped.
     async fn restore_partition(
         &self,
         saved_partition: &SavedPartition,
@@ -383,7 +393,8 @@ impl LogRestorer<'_> {
             .config(&ConfigResource::Topic(saved_partition.topic.clone()))
             .cloned()
             .unwrap_or_default();
-        // One sync at the end is enough. The journal, Walser's shared write-ahead log, would write everything twice.
+        // One sync at the end is enough. The journal, Walser's shared write-ahead log, would write
+        // everything twice.
         let config = LogConfig {
             durability: Durability::Relaxed,
             uses_journal: false,

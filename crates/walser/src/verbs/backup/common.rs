@@ -1,4 +1,5 @@
-//! What the verbs of `walser backup` share: the bucket, the password, the choice of a backup, and its failures.
+//! What the verbs of `walser backup` share: the bucket, the password, the choice of a backup, and
+//! its failures.
 
 use backup::{Backup, BackupError, TopicSelection};
 use broker::bucket::Bucket;
@@ -28,7 +29,8 @@ impl From<BackupError> for Failure {
     }
 }
 
-/// Whether a location is meant as a URL. `s3:/bucket` counts too, so that a missing slash does not create a local directory.
+/// Whether a location is meant as a URL. `s3:/bucket` counts too, so that a missing slash does not
+/// create a local directory.
 pub(crate) fn is_url(location: &str) -> bool {
     location.contains("://")
         || location
@@ -37,7 +39,9 @@ pub(crate) fn is_url(location: &str) -> bool {
             .is_some_and(|(scheme, _)| ["s3", "file"].contains(&&*scheme.to_ascii_lowercase()))
 }
 
-/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from `--set`. A URL without a scheme is a local directory. Without configured credentials, it uses the AWS environment variables.
+/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from
+/// `--set`. A URL without a scheme is a local directory. Without configured credentials, it uses
+/// the AWS environment variables.
 pub(crate) fn open_bucket(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     let url = if is_url(url) || url.is_empty() {
         url.to_owned()
@@ -82,7 +86,8 @@ pub(crate) fn open_bucket(url: &str, args: &BucketArgs) -> Result<Bucket, Failur
         .with_retry_timeout(args.retry_for))
 }
 
-/// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is unset or empty.
+/// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is
+/// unset or empty.
 pub(super) fn backup_password() -> Option<String> {
     let text = std::env::var_os("WALSER_BACKUP_PASSWORD")?
         .to_string_lossy()
@@ -98,7 +103,8 @@ pub(super) fn time_json(ms: Option<i64>) -> Value {
     )
 }
 
-/// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
+/// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal,
+/// which `prune` relies on.
 pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> TopicSelection {
     let sorted = |patterns: &[String]| {
         Vec::from_iter(std::collections::BTreeSet::from_iter(
@@ -111,7 +117,8 @@ pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> TopicSe
     }
 }
 
-/// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
+/// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then
+/// `summary`.
 pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(), Failure> {
     let mut failures = Vec::from_iter(
         problems
@@ -129,7 +136,9 @@ pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(),
     Failure::combine(failures)
 }
 
-/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest belongs to another cluster or covers other topics than the one before it, because the user may have meant that one.
+/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest belongs to
+/// another cluster or covers other topics than the one before it, because the user may have meant
+/// that one.
 pub(super) async fn read_backup(
     bucket: &Bucket,
     requested_id: Option<&str>,
@@ -158,7 +167,9 @@ pub(super) async fn read_backup(
     Ok(backup)
 }
 
-/// Checks that the bucket is still reachable after one partition has failed with `error`. Otherwise each remaining partition would wait for it in vain. A missing or damaged object needs no check, because the bucket has just responded.
+/// Checks that the bucket is still reachable after one partition has failed with `error`. Otherwise
+/// each remaining partition would wait for it in vain. A missing or damaged object needs no check,
+/// because the bucket has just responded.
 pub(super) async fn ensure_bucket_reachable(
     bucket: &Bucket,
     error: &BackupError,
@@ -169,7 +180,8 @@ pub(super) async fn ensure_bucket_reachable(
     Ok(())
 }
 
-/// Formats the first line that a restore prints: the backup's id, its cluster, and the time up to which it has the records.
+/// Formats the first line that a restore prints: the backup's id, its cluster, and the time up to
+/// which it has the records.
 pub(super) fn format_headline(backup: &Backup) -> String {
     let time = time_json(Some(backup.time_ms()));
     format!(

@@ -1,4 +1,5 @@
-//! Shows how far a backup or a restore is, and what it waits for: as a bar on a terminal, and as lines in the log of a nightly job.
+//! Shows how far a backup or a restore is, and what it waits for: as a bar on a terminal, and as
+//! lines in the log of a nightly job.
 
 use std::time::Duration;
 
@@ -11,7 +12,9 @@ use crate::output::{self, format_size};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_LINE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Awaits `work`, and shows its `progress` meanwhile: as a bar on a terminal, and otherwise as a periodic line, for the log of a scheduled job. `total` is the expected number of bytes, if that is known.
+/// Awaits `work`, and shows its `progress` meanwhile: as a bar on a terminal, and otherwise as a
+/// periodic line, for the log of a scheduled job. `total` is the expected number of bytes, if that
+/// is known.
 pub(super) async fn with_progress<T>(
     progress: &Progress,
     total: Option<u64>,
@@ -41,7 +44,8 @@ pub(super) async fn with_progress<T>(
     result
 }
 
-/// Prints a warning with the cause while requests to the bucket or the cluster are being retried, at most once in [`LOG_LINE_INTERVAL`]. Never returns.
+/// Prints a warning with the cause while requests to the bucket or the cluster are being retried,
+/// at most once in [`LOG_LINE_INTERVAL`]. Never returns.
 pub(crate) async fn warn_of_retries<T>(bucket: &Bucket, progress: &Progress) -> T {
     let mut next_warning_due = Deadline::after(Duration::ZERO);
     loop {

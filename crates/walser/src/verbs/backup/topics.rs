@@ -11,7 +11,8 @@ use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
-/// Restores the selected topics of a backup into a running cluster, after it has printed the plan. Fails at the end if something could not be restored.
+/// Restores the selected topics of a backup into a running cluster, after it has printed the plan.
+/// Fails at the end if something could not be restored.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -59,7 +60,8 @@ pub(super) async fn restore(
         .filter(|_| args.connection.output == OutputFormat::Table)
     {
         output::print(&format!("restored   {}\n", topic.name()))?;
-        // The restore has relaxed these retention settings. The user gets the command that sets each back.
+        // The restore has relaxed these retention settings. The user gets the command that sets
+        // each back.
         for (setting, value) in &topic.overridden_settings {
             output::print(&format!(
                 "changed    {setting}, which would soon delete restored records\n\
@@ -108,8 +110,8 @@ fn restore_options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     })
 }
 
-/// Finds the backup to restore topics from. Prefers backups of the running cluster, `cluster_id`, because those of a trial cluster may
-/// be newer. Fails if no backup has the topics.
+/// Finds the backup to restore topics from. Prefers backups of the running cluster, `cluster_id`,
+/// because those of a trial cluster may be newer. Fails if no backup has the topics.
 async fn find_backup(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -138,7 +140,9 @@ async fn find_backup(
     )))
 }
 
-/// Finds the newest backup that has the selected topics, and that belongs to the cluster `cluster_id` if that is given. With `--until`, finds the first backup after that time instead, from which retention has deleted least. Skips a damaged backup with a warning.
+/// Finds the newest backup that has the selected topics, and that belongs to the cluster
+/// `cluster_id` if that is given. With `--until`, finds the first backup after that time instead,
+/// from which retention has deleted least. Skips a damaged backup with a warning.
 async fn find_in_cluster(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -174,7 +178,8 @@ async fn find_in_cluster(
         let is_after_time = options
             .until_ms
             .is_some_and(|until_ms| backup.time_ms() >= until_ms);
-        // The scan runs from the newest backup to the oldest, and ends at the first one before `--until`.
+        // The scan runs from the newest backup to the oldest, and ends at the first one before
+        // `--until`.
         if let Some(later) = &candidate
             && !is_after_time
         {
@@ -186,7 +191,9 @@ async fn find_in_cluster(
     Ok(candidate)
 }
 
-/// Warns of each selected topic that the `earlier` backup has and the `chosen` one lacks, by topic id. A producer often creates a deleted topic again, and the newest backup then has only the new topic.
+/// Warns of each selected topic that the `earlier` backup has and the `chosen` one lacks, by topic
+/// id. A producer often creates a deleted topic again, and the newest backup then has only the new
+/// topic.
 fn warn_of_recreated_topics(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
     let first_partitions = earlier
         .partitions
@@ -211,7 +218,9 @@ fn warn_of_recreated_topics(chosen: &Backup, earlier: &Backup, options: &TopicOp
     }
 }
 
-/// Finds the last backup before the time `--until` that has the selected topics and belongs to the same cluster as `chosen`. Returns `None` unless `chosen` was taken after that time. Skips damaged backups.
+/// Finds the last backup before the time `--until` that has the selected topics and belongs to the
+/// same cluster as `chosen`. Returns `None` unless `chosen` was taken after that time. Skips
+/// damaged backups.
 async fn last_backup_before_until(
     bucket: &Bucket,
     chosen: &Backup,
@@ -241,7 +250,9 @@ async fn last_backup_before_until(
     Ok(None)
 }
 
-/// Warns of each partition whose start offset is higher in the `chosen` backup than in the `earlier` one, which was taken before `--until`. The missing records may have been deleted after that time.
+/// Warns of each partition whose start offset is higher in the `chosen` backup than in the
+/// `earlier` one, which was taken before `--until`. The missing records may have been deleted after
+/// that time.
 fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
     for old in earlier
         .partitions
@@ -265,7 +276,9 @@ fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
     }
 }
 
-/// Prints a restore's warnings, the offset range of each partition, and its consumer groups. The JSON also has, under `lifted`, the retention settings that the restore relaxes because they would soon delete restored records.
+/// Prints a restore's warnings, the offset range of each partition, and its consumer groups. The
+/// JSON also has, under `lifted`, the retention settings that the restore relaxes because they
+/// would soon delete restored records.
 fn print_plan(
     format: OutputFormat,
     backup: &Backup,

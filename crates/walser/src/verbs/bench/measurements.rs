@@ -59,7 +59,8 @@ impl Measurements {
             .map_err(histogram_failure)
     }
 
-    /// Prints the benchmark's throughput and latency percentiles. `latency_unit` names what one latency measures, such as a record or a fetch.
+    /// Prints the benchmark's throughput and latency percentiles. `latency_unit` names what one
+    /// latency measures, such as a record or a fetch.
     pub(super) fn print(
         &self,
         latency_unit: &str,

@@ -1,7 +1,7 @@
 //! `walser bench produce`: sends records and times their acknowledgements.
 //!
-//! Each partition has its own task that waits for them, so a slow partition does not add to the latency
-//! of the others. A failed record fails the run.
+//! Each partition has its own task that waits for them, so a slow partition does not add to the
+//! latency of the others. A failed record fails the run.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -26,8 +26,9 @@ const PENDING_MAX: usize = 1 << 16;
 /// An unacknowledged record, and the time from which its latency counts.
 type PendingRecord = (Delivery, Duration);
 
-/// Sends records with random content to a topic, which it creates if needed, and prints the throughput and the latency. The first stop
-/// signal ends the sending, and the second ends the wait for acknowledgements.
+/// Sends records with random content to a topic, which it creates if needed, and prints the
+/// throughput and the latency. The first stop signal ends the sending, and the second ends the wait
+/// for acknowledgements.
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let new_topic = NewTopic {
@@ -71,7 +72,9 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     total.print("record", elapsed, args.connection.output)
 }
 
-/// Sends the benchmark's records, at `--rate` if that is given. Their values are slices of `random_bytes`. Adds a task to `ack_tasks` for each partition, which measures the latency of the acknowledgements, so that a slow partition does not delay the others.
+/// Sends the benchmark's records, at `--rate` if that is given. Their values are slices of
+/// `random_bytes`. Adds a task to `ack_tasks` for each partition, which measures the latency of the
+/// acknowledgements, so that a slow partition does not delay the others.
 async fn send_records(
     args: &BenchProduceArgs,
     producer: &Producer,
@@ -88,7 +91,8 @@ async fn send_records(
 
     for index in 0..total.unwrap_or(u64::MAX) {
         let mut now = clock.monotonic();
-        // With a rate, latency counts from when a record was due, so that a stall shows in every record that it delays.
+        // With a rate, latency counts from when a record was due, so that a stall shows in every
+        // record that it delays.
         let due = args
             .rate
             .map_or(now, |rate| start_time + Duration::from_secs(index) / rate);
@@ -124,7 +128,8 @@ async fn send_records(
     Ok(())
 }
 
-/// Waits for the acknowledgement of each record in `queue`, and measures its latency from the time when it was due. Each record has `record_bytes` bytes.
+/// Waits for the acknowledgement of each record in `queue`, and measures its latency from the time
+/// when it was due. Each record has `record_bytes` bytes.
 async fn measure_acks(
     mut queue: mpsc::Receiver<PendingRecord>,
     clock: Arc<dyn Clock>,

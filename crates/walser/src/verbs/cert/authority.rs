@@ -1,6 +1,8 @@
-//! `walser cert authority ...`: replaces the cluster's own authority in three steps, each of which runs on every node.
+//! `walser cert authority ...`: replaces the cluster's own authority in three steps, each of which
+//! runs on every node.
 //!
-//! The operator carries the new key to the nodes. They do not pass it on, because whoever has the old key can pose as a node.
+//! The operator carries the new key to the nodes. They do not pass it on, because whoever has the
+//! old key can pose as a node.
 
 use std::path::Path;
 
@@ -29,7 +31,8 @@ struct CaRotation {
     verifies_other_nodes: bool,
 }
 
-/// Runs a `walser cert authority` subcommand, which shows, creates or rotates the cluster's certificate authority (CA).
+/// Runs a `walser cert authority` subcommand, which shows, creates or rotates the cluster's
+/// certificate authority (CA).
 pub(super) async fn run(env: Env, verb: AuthorityVerb) -> Result<(), Failure> {
     match verb {
         AuthorityVerb::Show { local, output } => {
@@ -48,7 +51,8 @@ fn create(env: &Env, file: &Path) -> Result<(), Failure> {
     show(&authority, OutputFormat::Table)
 }
 
-/// Prints the CA certificates of `authority`. The first one signs new certificates, and the others are only trusted.
+/// Prints the CA certificates of `authority`. The first one signs new certificates, and the others
+/// are only trusted.
 fn show(authority: &CertificateAuthority, format: OutputFormat) -> Result<(), Failure> {
     let mut rows = Rows::new(&["authority", "role", "expires"]);
     for (index, certificate) in authority.certificates()?.iter().enumerate() {
@@ -63,7 +67,8 @@ fn show(authority: &CertificateAuthority, format: OutputFormat) -> Result<(), Fa
 }
 
 impl CaRotation {
-    /// Reads the node's current certificate authority (CA) and the new one from `args.file`. Fails if the node takes its CA from an external location.
+    /// Reads the node's current certificate authority (CA) and the new one from `args.file`. Fails
+    /// if the node takes its CA from an external location.
     fn load(env: Env, args: &ReplaceAuthorityArgs) -> Result<CaRotation, Failure> {
         let files::NodeSecurityFiles {
             security_dir,
@@ -96,7 +101,9 @@ impl CaRotation {
         self.save(&self.current_ca.with_trust_of(&self.new_ca), &next_step)
     }
 
-    /// Step 2 of a CA rotation: the node presents a certificate of the new CA, and signs client certificates with it. It still trusts the old CA. Fails unless every running node trusts the new one.
+    /// Step 2 of a CA rotation: the node presents a certificate of the new CA, and signs client
+    /// certificates with it. It still trusts the old CA. Fails unless every running node trusts the
+    /// new one.
     async fn sign_with_new_ca(&self) -> Result<(), Failure> {
         if !self.current_ca.trusts(&self.new_ca) {
             return Err(self.missing_step_failure("this node does not trust that CA yet", "trust"));
@@ -116,7 +123,8 @@ impl CaRotation {
         self.save(&authority, &next_step)
     }
 
-    /// Step 3 of a CA rotation: the node trusts only the new CA, and closes the connections that have presented a certificate of another. Fails unless every running node uses the new one.
+    /// Step 3 of a CA rotation: the node trusts only the new CA, and closes the connections that
+    /// have presented a certificate of another. Fails unless every running node uses the new one.
     async fn drop_old_ca(&self) -> Result<(), Failure> {
         if !self.current_ca.has_same_certificate(&self.new_ca) {
             return Err(self.missing_step_failure("this node does not use that CA yet", "use"));
@@ -146,7 +154,9 @@ impl CaRotation {
         ))
     }
 
-    /// Connects to each running node with a node certificate of `authority`. Returns the first node whose TLS handshake fails, with the reason. Returns `None` if all succeed, if this node is down, or with `--force`.
+    /// Connects to each running node with a node certificate of `authority`. Returns the first node
+    /// whose TLS handshake fails, with the reason. Returns `None` if all succeed, if this node is
+    /// down, or with `--force`.
     async fn first_rejecting_node(
         &self,
         authority: &CertificateAuthority,
@@ -168,7 +178,8 @@ impl CaRotation {
             return Ok(None);
         };
 
-        // A node reloads its certificate files only every few seconds, and the operator may have been quicker.
+        // A node reloads its certificate files only every few seconds, and the operator may have
+        // been quicker.
         let deadline = Deadline::after(3 * RELOAD_EVERY);
         let planned_env = self.env_for_authority(authority)?;
         for node in cluster.info().brokers {
@@ -195,7 +206,8 @@ impl CaRotation {
         Ok(None)
     }
 
-    /// Returns an `Env` whose connections authenticate as a cluster node, with a fresh certificate of `authority`, and trust only that authority. The key exists only in memory.
+    /// Returns an `Env` whose connections authenticate as a cluster node, with a fresh certificate
+    /// of `authority`, and trust only that authority. The key exists only in memory.
     fn env_for_authority(&self, authority: &CertificateAuthority) -> Result<Env, Failure> {
         let keys = authority.issue_for_node(&self.env, &["localhost".to_owned()])?;
         let settings = TlsSettings {

@@ -13,13 +13,15 @@ use crate::failure::Failure;
 use crate::output::Rows;
 use crate::verbs::credentials;
 
-/// The `security` directory of a node that issues its own certificate, and the certificate authority in it.
+/// The `security` directory of a node that issues its own certificate, and the certificate
+/// authority in it.
 pub(super) struct NodeSecurityFiles {
     pub(super) security_dir: SecurityDir,
     pub(super) authority: CertificateAuthority,
 }
 
-/// Loads the certificate authority from the `security` directory in a node's data directory. Fails if there is none.
+/// Loads the certificate authority from the `security` directory in a node's data directory. Fails
+/// if there is none.
 pub(super) fn load_security_files(
     env: &Env,
     args: &DataDirArgs,

@@ -1,4 +1,5 @@
-//! `walser cert revoke` and `walser cert revoked`. Unlike the other verbs of `walser cert`, they talk to a running cluster.
+//! `walser cert revoke` and `walser cert revoked`. Unlike the other verbs of `walser cert`, they
+//! talk to a running cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +22,8 @@ struct CertificateKey {
     subject: String,
 }
 
-/// Revokes a certificate's key in the running cluster. `target` is the id of the key, or a file with the certificate.
+/// Revokes a certificate's key in the running cluster. `target` is the id of the key, or a file
+/// with the certificate.
 pub(super) async fn revoke(
     env: &Env,
     target: &str,
@@ -53,7 +55,8 @@ pub(super) async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
     Ok(rows.print(connection.output)?)
 }
 
-/// Resolves the key to revoke. `target` is the id of a key if it looks like one, and otherwise a file whose first certificate has the key. Rejects the certificate of a CA.
+/// Resolves the key to revoke. `target` is the id of a key if it looks like one, and otherwise a
+/// file whose first certificate has the key. Rejects the certificate of a CA.
 fn find_key(env: &Env, target: &str) -> Result<CertificateKey, Failure> {
     let id = target.trim().to_ascii_lowercase();
     if id.len() == KEY_ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit()) {

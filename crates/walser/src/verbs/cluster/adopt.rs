@@ -1,4 +1,5 @@
-//! `walser cluster adopt`: the operator's confirmation that this cluster owns its objects in the bucket.
+//! `walser cluster adopt`: the operator's confirmation that this cluster owns its objects in the
+//! bucket.
 
 use client::{Admin, ConfigChange, ConfigResource, ConfigResourceKind};
 use serde_json::json;
@@ -8,7 +9,9 @@ use crate::failure::Failure;
 use crate::output;
 use crate::verbs::{confirm_change, connect};
 
-/// Lets the cluster write and delete objects in its tiered-storage bucket again, after its disks were moved, copied or rolled back. The operator has to confirm that no other cluster uses those objects.
+/// Lets the cluster write and delete objects in its tiered-storage bucket again, after its disks
+/// were moved, copied or rolled back. The operator has to confirm that no other cluster uses those
+/// objects.
 pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     let admin = Admin::new(&connect(&args.connection).await?);
     eprintln!(

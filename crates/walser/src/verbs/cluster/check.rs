@@ -18,9 +18,11 @@ use crate::verbs::stop_hook::ShutdownDetector;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Prints whether the cluster is healthy, or with `--can-stop` whether a node can stop, and fails if not. With `--wait`, it checks again until there is no problem or the time is up.
+/// Prints whether the cluster is healthy, or with `--can-stop` whether a node can stop, and fails
+/// if not. With `--wait`, it checks again until there is no problem or the time is up.
 ///
-/// As a pre-stop hook, it also succeeds if the node is no member, or if the whole cluster is stopping.
+/// As a pre-stop hook, it also succeeds if the node is no member, or if the whole cluster is
+/// stopping.
 #[env::boxed(?Send)]
 pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
     let deadline = Deadline::after(Duration::from_secs(args.wait));
@@ -104,11 +106,13 @@ struct CheckResult {
     other_findings: Vec<Finding>,
 }
 
-/// Asks a node once for the cluster's problems. With `--can-stop`, it asks for the reasons against stopping a node instead.
+/// Asks a node once for the cluster's problems. With `--can-stop`, it asks for the reasons against
+/// stopping a node instead.
 async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
     let node = NodeClient::connect(&args.connection).await?;
     let health = node.fetch_health().await;
-    // A node that waits for its cluster or has no majority responds to no other request, or only after a long wait.
+    // A node that waits for its cluster or has no majority responds to no other request, or only
+    // after a long wait.
     if let Some(health) = health.as_ref().filter(|health| match args.can_stop {
         Some(_) => health.is_waiting || !health.has_majority,
         None => !health.has_current_view(),
@@ -167,7 +171,8 @@ async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
     })
 }
 
-/// Asks the node for the number of under-replicated partitions, and returns it as a problem. Returns `None` if all replicas are in sync.
+/// Asks the node for the number of under-replicated partitions, and returns it as a problem.
+/// Returns `None` if all replicas are in sync.
 async fn under_replication_problem(node: &NodeClient) -> Result<Option<String>, Failure> {
     let count: usize = node.call_admin(InsightRequest::UnderReplicated).await?;
     Ok((count > 0).then(|| {

@@ -8,7 +8,9 @@ use crate::failure::Failure;
 use crate::verbs::insight::VIEW_TIMEOUT;
 use crate::verbs::recover::NodeClient;
 
-/// Fetches the cluster's health findings from `node` with `request`. A node without a majority, or with a hung disk, would respond late or not at all, so the findings then come from the `health` that it has already reported.
+/// Fetches the cluster's health findings from `node` with `request`. A node without a majority, or
+/// with a hung disk, would respond late or not at all, so the findings then come from the `health`
+/// that it has already reported.
 pub(super) async fn fetch_findings(
     node: &NodeClient,
     health: Option<&ClusterHealth>,

@@ -16,7 +16,8 @@ const REMOVAL_START_TIMEOUT: std::time::Duration = std::time::Duration::from_sec
 /// The time in which all nodes learn of a removal, so that none still lists the removed node.
 const REMOVAL_PROPAGATION_DELAY: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Removes a node from the cluster. With `--and-higher`, removes all nodes with that id or a higher one, the highest first.
+/// Removes a node from the cluster. With `--and-higher`, removes all nodes with that id or a higher
+/// one, the highest first.
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     if !args.and_higher {
         return remove_node(args).await;
@@ -45,7 +46,8 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the ids of the nodes from `args.node` upwards, the highest first. Fails if that is the whole cluster.
+/// Returns the ids of the nodes from `args.node` upwards, the highest first. Fails if that is the
+/// whole cluster.
 async fn nodes_to_remove(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
@@ -66,7 +68,8 @@ async fn nodes_to_remove(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     Ok(nodes)
 }
 
-/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`, for a dead node, or on a broker that is not Walser, the node is unregistered at once.
+/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`,
+/// for a dead node, or on a broker that is not Walser, the node is unregistered at once.
 async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let node = args.node;
@@ -104,7 +107,8 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
             );
         }
 
-        // Another node may learn of the command a moment later. So a node that is not leaving counts as a cancelled removal only once the removal has begun.
+        // Another node may learn of the command a moment later. So a node that is not leaving
+        // counts as a cancelled removal only once the removal has begun.
         let has_begun = std::cell::Cell::new(false);
         let start_deadline = env::clock::Deadline::after(REMOVAL_START_TIMEOUT);
         let is_over = async |overview: &broker::BalanceOverview| {
@@ -140,7 +144,8 @@ fn print_outcome(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), F
     }?)
 }
 
-/// Unregisters a node without moving its replicas. Without `--force`, fails if a partition has no other in-sync replica.
+/// Unregisters a node without moving its replicas. Without `--force`, fails if a partition has no
+/// other in-sync replica.
 async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
@@ -151,7 +156,8 @@ async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Fail
             .map(move |partition| (topic, partition))
     });
 
-    // A partition without any in-sync replica counts too: this node's replica may be the last eligible one, or the longest.
+    // A partition without any in-sync replica counts too: this node's replica may be the last
+    // eligible one, or the longest.
     let at_risk: Vec<_> = partitions
         .filter(|(_, partition)| {
             partition.replicas.contains(&node) && partition.isr.iter().all(|other| *other == node)

@@ -1,4 +1,5 @@
-//! The partitions that have a replica which is not in sync, for `cluster status` and `cluster check`.
+//! The partitions that have a replica which is not in sync, for `cluster status` and
+//! `cluster check`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,9 @@ pub(super) fn partition_rows(topics: &[Arc<Topic>]) -> Rows {
     rows
 }
 
-/// Formats the table of under-replicated partitions for `cluster status`, or only their number if there are many. An empty table means "all in sync" only if no live node is among `unresponsive_nodes`, and if `node` counts no replicas that have yet to be added.
+/// Formats the table of under-replicated partitions for `cluster status`, or only their number if
+/// there are many. An empty table means "all in sync" only if no live node is among
+/// `unresponsive_nodes`, and if `node` counts no replicas that have yet to be added.
 pub(super) async fn format_summary(
     under_replicated: &Rows,
     unresponsive_nodes: &[i32],
@@ -71,7 +74,9 @@ pub(super) async fn format_summary(
     }
 }
 
-/// Asks `node` how many partitions lack a replica. Unlike [`partition_rows`], it also counts replicas that the controller has yet to add. Returns `None` if the node is not Walser, rejects the caller or is too slow.
+/// Asks `node` how many partitions lack a replica. Unlike [`partition_rows`], it also counts
+/// replicas that the controller has yet to add. Returns `None` if the node is not Walser, rejects
+/// the caller or is too slow.
 async fn fetch_missing_replica_count(node: Option<&NodeClient>) -> Option<u64> {
     let request = node?.call_admin_if_walser(InsightRequest::UnderReplicated);
     env::clock::timeout(COUNT_TIMEOUT, request).await?.ok()?

@@ -21,7 +21,8 @@ const RETENTION_LIMITS: [&str; 9] = [
     "share.delivery.count.limit",
 ];
 
-/// Asks for confirmation before config `changes` to `resource` can drop unconsumed messages. For each such change, prints the consumers that still have a backlog there.
+/// Asks for confirmation before config `changes` to `resource` can drop unconsumed messages. For
+/// each such change, prints the consumers that still have a backlog there.
 #[env::boxed(?Send)]
 pub(crate) async fn confirm_message_loss(
     connection: &ConnectionArgs,
@@ -93,7 +94,8 @@ pub(crate) async fn confirm_message_loss(
     Ok(())
 }
 
-/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which may be any value.
+/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is
+/// `None` for a return to the default, which may be any value.
 fn may_retain_less(entry: &ConfigEntry, new: Option<&str>) -> bool {
     let old = entry.value.as_deref().unwrap_or_default();
     // A negative value does not parse, and means no limit.

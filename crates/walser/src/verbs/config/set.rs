@@ -13,7 +13,8 @@ use crate::output::Rows;
 use crate::verbs::recover::NodeClient;
 use crate::verbs::{connect, topics};
 
-/// Sets and unsets settings of a topic, a group, one broker or all brokers, and prints the old and the new value of each.
+/// Sets and unsets settings of a topic, a group, one broker or all brokers, and prints the old and
+/// the new value of each.
 pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
@@ -101,7 +102,8 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the settings for `--broker` that will not take effect, because the cluster uses one value for all brokers. Returns each with the value that stays in force.
+/// Finds the settings for `--broker` that will not take effect, because the cluster uses one value
+/// for all brokers. Returns each with the value that stays in force.
 async fn find_overridden_settings(args: &SetArgs) -> Result<BTreeMap<&str, String>, Failure> {
     let mut overridden = BTreeMap::new();
     let Some(id) = args.broker else {
@@ -115,7 +117,8 @@ async fn find_overridden_settings(args: &SetArgs) -> Result<BTreeMap<&str, Strin
             key,
             value,
         };
-        // The outer `None` is from a broker that is not Walser, and the inner one means that the change takes effect.
+        // The outer `None` is from a broker that is not Walser, and the inner one means that the
+        // change takes effect.
         let effective_value: Option<Option<String>> = node.call_admin_if_walser(preview).await?;
         overridden.extend(
             effective_value

@@ -1,7 +1,8 @@
 //! Finds the newest N records of several partitions.
 //!
 //! The last N offsets may hold fewer than N records, because of compaction, transaction markers and
-//! `--grep`. So each partition is read backwards in windows that grow. Memory holds at most 2 N records.
+//! `--grep`. So each partition is read backwards in windows that grow. Memory holds at most 2 N
+//! records.
 
 use std::collections::VecDeque;
 
@@ -14,9 +15,11 @@ use crate::failure::Failure;
 use crate::verbs::decoded::Decoder;
 use crate::verbs::ranges::{OffsetRanges, RangeReader};
 
-/// Returns the newest `count` records in `offset_ranges` that match `grep`, over all partitions together, oldest first.
+/// Returns the newest `count` records in `offset_ranges` that match `grep`, over all partitions
+/// together, oldest first.
 ///
-/// The last `count` offsets may hold fewer records, because of compaction, transaction markers and `grep`. So each partition is read backwards, in windows that grow.
+/// The last `count` offsets may hold fewer records, because of compaction, transaction markers and
+/// `grep`. So each partition is read backwards, in windows that grow.
 pub(super) async fn read_newest(
     mut reader: RangeReader,
     offset_ranges: &OffsetRanges,
@@ -50,7 +53,8 @@ pub(super) async fn read_newest(
     Ok(newest)
 }
 
-/// Reads the reader's ranges to their end, and returns the last `count` records that match `grep`, oldest first.
+/// Reads the reader's ranges to their end, and returns the last `count` records that match `grep`,
+/// oldest first.
 async fn last_matches(
     reader: &mut RangeReader,
     count: usize,
@@ -86,7 +90,8 @@ fn detach_from_response(mut record: ConsumedRecord) -> ConsumedRecord {
     record
 }
 
-/// Merges two lists that each begin with their newest record, by timestamp. Each keeps its own order, whatever its timestamps say.
+/// Merges two lists that each begin with their newest record, by timestamp. Each keeps its own
+/// order, whatever its timestamps say.
 fn merge_newest_first(
     left: Vec<ConsumedRecord>,
     right: Vec<ConsumedRecord>,

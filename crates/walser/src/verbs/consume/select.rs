@@ -11,7 +11,8 @@ use crate::failure::Failure;
 use crate::verbs::decoded::parts::DecodedRecord;
 use crate::verbs::topics::{split_names, topic_partitions};
 
-/// Resolves the topic names, wildcard patterns or regular expressions on the command line. Returns each topic once, sorted by name. Fails if a name or a pattern finds no topic.
+/// Resolves the topic names, wildcard patterns or regular expressions on the command line. Returns
+/// each topic once, sorted by name. Fails if a name or a pattern finds no topic.
 pub(super) async fn resolve_topics(
     cluster: &Cluster,
     args: &ConsumeArgs,
@@ -41,7 +42,8 @@ pub(super) async fn resolve_topics(
     Ok(selected)
 }
 
-/// Returns the topics whose whole name matches the regular expression `pattern`, without internal ones. Fails if there is none. `user_text` is what the user has typed, for error messages.
+/// Returns the topics whose whole name matches the regular expression `pattern`, without internal
+/// ones. Fails if there is none. `user_text` is what the user has typed, for error messages.
 async fn topics_matching(
     cluster: &Cluster,
     user_text: &str,
@@ -63,7 +65,8 @@ async fn topics_matching(
     Ok(topics)
 }
 
-/// Returns all partitions of `topics`, or only the partition `partition_index` of each. Fails if a topic lacks that partition.
+/// Returns all partitions of `topics`, or only the partition `partition_index` of each. Fails if a
+/// topic lacks that partition.
 pub(in crate::verbs) fn select_partitions(
     topics: &[Arc<Topic>],
     partition_index: Option<i32>,
@@ -90,7 +93,8 @@ pub(in crate::verbs) fn select_partitions(
         .collect())
 }
 
-/// Whether the key, the value or a header of a record matches `--grep`. Text within binary data matches too, and so does text in JSON's escapes.
+/// Whether the key, the value or a header of a record matches `--grep`. Text within binary data
+/// matches too, and so does text in JSON's escapes.
 pub(in crate::verbs) fn matches_grep(grep: Option<&Regex>, record: &ConsumedRecord) -> bool {
     let Some(grep) = grep else { return true };
     let matches_bytes = |bytes: &[u8]| match std::str::from_utf8(bytes) {
@@ -111,7 +115,8 @@ pub(in crate::verbs) fn matches_grep(grep: Option<&Regex>, record: &ConsumedReco
         })
 }
 
-/// Whether `grep` matches the record's raw bytes, or its key and value as decoded with their schemas.
+/// Whether `grep` matches the record's raw bytes, or its key and value as decoded with their
+/// schemas.
 pub(super) fn matches_decoded(
     grep: Option<&Regex>,
     record: &ConsumedRecord,

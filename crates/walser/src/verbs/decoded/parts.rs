@@ -28,7 +28,8 @@ pub(crate) struct DecodedField {
 pub(crate) struct RecordDocument(pub(crate) Map<String, Value>, pub(crate) DecodedRecord);
 
 impl DecodedRecord {
-    /// Returns `record` with its key and value replaced by their JSON, as far as they were decoded. Copies the record only if something was.
+    /// Returns `record` with its key and value replaced by their JSON, as far as they were decoded.
+    /// Copies the record only if something was.
     pub(crate) fn apply_to<'a>(&self, record: &'a ConsumedRecord) -> Cow<'a, ConsumedRecord> {
         let to_bytes = |field: &DecodedField| {
             Bytes::from(crate::output::escape_control_chars(field.json.get()))
@@ -45,7 +46,8 @@ impl DecodedRecord {
 }
 
 impl Serialize for RecordDocument {
-    /// Writes the record's plain fields, and then the schema id and the decoded JSON of its key and of its value, if they were decoded.
+    /// Writes the record's plain fields, and then the schema id and the decoded JSON of its key and
+    /// of its value, if they were decoded.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let RecordDocument(fields, DecodedRecord { key, value }) = self;
         let mut object = serializer.serialize_map(None)?;

@@ -21,13 +21,15 @@ pub(super) struct SettleBatch<'a> {
     action: DeadLetterAction,
     /// The dead letters of the next request, and their original records.
     pending: BTreeMap<DeadLetterId, SourcePosition>,
-    /// The original records that are redriven already. A record with several dead letters is sent only once.
+    /// The original records that are redriven already. A record with several dead letters is sent
+    /// only once.
     redriven: HashSet<SourcePosition>,
     pub counts: SettlementCounts,
 }
 
 impl<'a> SettleBatch<'a> {
-    /// Creates an empty batch of dead letters, which `node` is to redrive or discard as `action` says.
+    /// Creates an empty batch of dead letters, which `node` is to redrive or discard as `action`
+    /// says.
     pub fn new(
         node: &'a NodeClient,
         args: &'a SettleArgs,
@@ -63,7 +65,9 @@ impl<'a> SettleBatch<'a> {
         self.pending.len() >= BATCH_SIZE_MAX
     }
 
-    /// Asks the broker to redrive or discard the pending dead letters. Those that it has no time for stay pending. The request names the records that earlier batches have redriven, so that a record with several dead letters is sent only once.
+    /// Asks the broker to redrive or discard the pending dead letters. Those that it has no time
+    /// for stay pending. The request names the records that earlier batches have redriven, so that
+    /// a record with several dead letters is sent only once.
     pub async fn send(&mut self) -> Result<(), Failure> {
         let request = SettleDeadLetters {
             topic: self.args.target.topic.clone(),

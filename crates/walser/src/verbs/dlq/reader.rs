@@ -21,7 +21,9 @@ pub(super) struct DeadLetterReader<'a> {
 }
 
 impl<'a> DeadLetterReader<'a> {
-    /// Opens a reader for the dead letters in the topic or partition `target`. Dead letters that an AMQP consumer has already taken from their queue count as settled. `node` reports which those are.
+    /// Opens a reader for the dead letters in the topic or partition `target`. Dead letters that an
+    /// AMQP consumer has already taken from their queue count as settled. `node` reports which
+    /// those are.
     pub async fn open(
         cluster: &Cluster,
         node: &NodeClient,
@@ -48,7 +50,8 @@ impl<'a> DeadLetterReader<'a> {
         })
     }
 
-    /// Returns the next dead letter that passes the filters, or `None` at the end of the topic. Warns once of records that are no dead letters.
+    /// Returns the next dead letter that passes the filters, or `None` at the end of the topic.
+    /// Warns once of records that are no dead letters.
     pub async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
         while let Some(record) = self.unfiltered.read_next().await? {
             match record {
@@ -69,7 +72,9 @@ impl<'a> DeadLetterReader<'a> {
     }
 }
 
-/// Whether a dead letter passes all filters of the command line: its group, source, reason and position. One that is settled, which means redriven or discarded, passes only with `--include-settled`.
+/// Whether a dead letter passes all filters of the command line: its group, source, reason and
+/// position. One that is settled, which means redriven or discarded, passes only with
+/// `--include-settled`.
 fn passes_filters(dead_letter: &DeadLetter, filters: &DeadLetterFilterArgs, now_ms: i64) -> bool {
     let compare_to = |position: Position| match position {
         Position::Start => Ordering::Greater,
@@ -101,7 +106,8 @@ fn passes_filters(dead_letter: &DeadLetter, filters: &DeadLetterFilterArgs, now_
 }
 
 impl From<dead_letters::Error> for Failure {
-    /// Converts an error of reading dead letters. An error of the Kafka client keeps its own exit code.
+    /// Converts an error of reading dead letters. An error of the Kafka client keeps its own exit
+    /// code.
     fn from(error: dead_letters::Error) -> Failure {
         match error {
             dead_letters::Error::Client(error) => error.into(),

@@ -38,7 +38,8 @@ struct SettleRun<'a> {
     next_progress: Deadline,
 }
 
-/// Redrives or discards the selected dead letters, and prints the totals even after a failure. A Walser broker does the work itself. For another broker, and for a dry run, this command does it.
+/// Redrives or discards the selected dead letters, and prints the totals even after a failure. A
+/// Walser broker does the work itself. For another broker, and for a dry run, this command does it.
 pub(super) async fn run(args: &SettleArgs, action: SettleAction<'_>) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     if let SettleAction::Redrive {
@@ -79,7 +80,9 @@ pub(super) async fn run(args: &SettleArgs, action: SettleAction<'_>) -> Result<(
     Failure::combine(results.into_iter().filter_map(Result::err).collect())
 }
 
-/// Asks the broker whether a redrive requires its stamp on a dead letter, which proves that no client has forged it. Another kind of broker cannot tell, so the stamp is required if the command has credentials, which suggests that the broker has ACLs.
+/// Asks the broker whether a redrive requires its stamp on a dead letter, which proves that no
+/// client has forged it. Another kind of broker cannot tell, so the stamp is required if the
+/// command has credentials, which suggests that the broker has ACLs.
 async fn stamp_policy(
     node: &NodeClient,
     credentials: &Credentials,
@@ -103,7 +106,8 @@ async fn stamp_policy(
 }
 
 impl SettleRun<'_> {
-    /// Selects dead letters up to `--max`, and sends them to the broker in batches. The broker redrives or discards them.
+    /// Selects dead letters up to `--max`, and sends them to the broker in batches. The broker
+    /// redrives or discards them.
     async fn settle_on_broker(&mut self, batch: &mut SettleBatch<'_>) -> Result<(), Failure> {
         loop {
             while !batch.is_full()
@@ -126,7 +130,9 @@ impl SettleRun<'_> {
         }
     }
 
-    /// Redrives or discards the selected dead letters from this process, within `--max` and `--rate`. Every [`SAVE_INTERVAL`], it saves which ones are done, so that an interrupted run can continue.
+    /// Redrives or discards the selected dead letters from this process, within `--max` and
+    /// `--rate`. Every [`SAVE_INTERVAL`], it saves which ones are done, so that an interrupted run
+    /// can continue.
     async fn settle_locally(
         &mut self,
         cluster: &Cluster,
@@ -161,7 +167,8 @@ impl SettleRun<'_> {
         }
     }
 
-    /// Prints the progress if that is due. `unsettled_count` dead letters are read, but not yet redriven or discarded.
+    /// Prints the progress if that is due. `unsettled_count` dead letters are read, but not yet
+    /// redriven or discarded.
     fn print_progress(&mut self, counts: SettlementCounts, unsettled_count: u64) {
         if self.next_progress.has_passed() {
             let remaining =
@@ -181,7 +188,9 @@ impl SettleRun<'_> {
         )
     }
 
-    /// Prints how many dead letters were redriven or discarded. Fails if some stay open: their original record is deleted, or they lack the stamp which proves that the broker has written them.
+    /// Prints how many dead letters were redriven or discarded. Fails if some stay open: their
+    /// original record is deleted, or they lack the stamp which proves that the broker has written
+    /// them.
     fn print_totals(&self, counts: SettlementCounts) -> Result<(), Failure> {
         let SettlementCounts {
             settled,

@@ -1,7 +1,7 @@
 //! `walser group lag`, and the statistics about groups that `walser top` shows.
 //!
-//! Offsets are read before the ends of partitions, so a lag is never too small. If a partition does not
-//! answer, the lag is unknown and not 0.
+//! Offsets are read before the ends of partitions, so a lag is never too small. If a partition does
+//! not answer, the lag is unknown and not 0.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,8 @@ impl TopicProgress {
             .collect()
     }
 
-    /// The group's lag, summed over the topic's partitions. A lag that the broker has reported wins over the one computed from the log's offsets. `None` if the lag of any partition is unknown.
+    /// The group's lag, summed over the topic's partitions. A lag that the broker has reported wins
+    /// over the one computed from the log's offsets. `None` if the lag of any partition is unknown.
     pub fn lag(&self, LogOffsets { starts, ends }: &LogOffsets) -> Option<u64> {
         let lags = self.offsets.iter().map(|(topic_partition, position)| {
             position.lag.or_else(|| {
@@ -54,7 +55,8 @@ impl TopicProgress {
     }
 }
 
-/// The lag of `offset` in a partition with the offsets from `start` to `end`. Records that are deleted already do not count.
+/// The lag of `offset` in a partition with the offsets from `start` to `end`. Records that are
+/// deleted already do not count.
 pub(super) fn compute_lag(offset: i64, start: Option<i64>, end: i64) -> i64 {
     end.saturating_sub(offset.max(start.unwrap_or(0))).max(0)
 }
@@ -196,7 +198,8 @@ pub(in crate::verbs) struct LogOffsets {
 }
 
 impl LogOffsets {
-    /// Fetches the log end offset of each partition, and then the log start offset of those that have responded.
+    /// Fetches the log end offset of each partition, and then the log start offset of those that
+    /// have responded.
     pub async fn fetch(
         admin: &Admin,
         topic_partitions: impl Iterator<Item = TopicPartition>,
@@ -209,7 +212,8 @@ impl LogOffsets {
     }
 }
 
-/// Looks up the offset `spec` in each partition, without retries. Partitions that do not respond are left out.
+/// Looks up the offset `spec` in each partition, without retries. Partitions that do not respond
+/// are left out.
 async fn list_available_offsets(
     admin: &Admin,
     topic_partitions: impl Iterator<Item = TopicPartition>,

@@ -23,7 +23,8 @@ pub(super) struct GroupPosition {
 /// The position of a group in each partition.
 pub(super) type GroupPositions = BTreeMap<TopicPartition, GroupPosition>;
 
-/// Fetches the committed offsets of the group `name`. For a share group, these are its start offsets, with their lags.
+/// Fetches the committed offsets of the group `name`. For a share group, these are its start
+/// offsets, with their lags.
 pub(super) async fn fetch_group_offsets(
     admin: &Admin,
     name: &str,
@@ -57,7 +58,8 @@ pub(super) async fn fetch_group_offsets(
         .collect())
 }
 
-/// Replaces a "not found" failure by one that says that the group `name` does not exist. Other failures stay.
+/// Replaces a "not found" failure by one that says that the group `name` does not exist. Other
+/// failures stay.
 pub(super) fn explain_unknown_group(name: &str, failure: Failure) -> Failure {
     match failure.kind {
         crate::failure::FailureKind::NotFound => Failure::not_found(format!(
@@ -67,7 +69,9 @@ pub(super) fn explain_unknown_group(name: &str, failure: Failure) -> Failure {
     }
 }
 
-/// Lowers each lag to the number of messages that a consumer would actually get. Transaction markers and hidden records have offsets too, so the difference of offsets is too high. Only Walser can count this, and with another broker the lags stay as they are.
+/// Lowers each lag to the number of messages that a consumer would actually get. Transaction
+/// markers and hidden records have offsets too, so the difference of offsets is too high. Only
+/// Walser can count this, and with another broker the lags stay as they are.
 pub(super) async fn refine_lags<'a>(
     connection: &ConnectionArgs,
     groups: impl Iterator<Item = &'a mut GroupPositions>,

@@ -12,15 +12,19 @@ use crate::cli::connection::ConnectionArgs;
 use crate::verbs::ranges::OffsetRanges;
 use crate::verbs::recover::NodeClient;
 
-/// Each page may have at least this many records per partition, because the caller's filter may reject most of them.
+/// Each page may have at least this many records per partition, because the caller's filter may
+/// reject most of them.
 const PAGE_RECORDS_MIN: usize = 100;
 
 /// With a key that so many other records have, a scan is faster.
 const PAGED_RECORDS_MAX: usize = 20_000;
 
-/// Looks `term`, a key or a message id, up in the topic's key index. Returns the oldest records in `ranges` that `is_match` accepts: up to `max + 1`, so that the caller can tell whether there are more.
+/// Looks `term`, a key or a message id, up in the topic's key index. Returns the oldest records in
+/// `ranges` that `is_match` accepts: up to `max + 1`, so that the caller can tell whether there are
+/// more.
 ///
-/// Returns `None` if the caller has to scan: the topic has no index, the broker is not Walser, the key is too frequent, or something has failed. The scan then reports the failure.
+/// Returns `None` if the caller has to scan: the topic has no index, the broker is not Walser, the
+/// key is too frequent, or something has failed. The scan then reports the failure.
 pub(super) async fn search_index(
     connection: &ConnectionArgs,
     ranges: &OffsetRanges,

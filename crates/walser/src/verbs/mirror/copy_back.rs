@@ -1,8 +1,10 @@
-//! `walser mirror copy-back`: sends what has happened since a promotion back to the former source, which is the *target* here.
+//! `walser mirror copy-back`: sends what has happened since a promotion back to the former source,
+//! which is the *target* here.
 //!
-//! The records get other offsets at the target. Each copy has a header with its local offset, so the target's log shows where a second
-//! run resumes, and which offset each group gets. The target may compact or delete those copies later, so a local consumer group also
-//! stores how far the copy went.
+//! The records get other offsets at the target. Each copy has a header with its local offset, so
+//! the target's log shows where a second run resumes, and which offset each group gets. The target
+//! may compact or delete those copies later, so a local consumer group also stores how far the copy
+//! went.
 
 mod clusters;
 mod deletions;
@@ -39,7 +41,9 @@ struct CopyPlan {
     notes: Vec<String>,
 }
 
-/// Copies the records written since a mirror's promotion back to the former source cluster, the target here, along with the offsets of groups. Prints the plan and asks for confirmation first. A lease keeps a second run from copying at the same time.
+/// Copies the records written since a mirror's promotion back to the former source cluster, the
+/// target here, along with the offsets of groups. Prints the plan and asks for confirmation first.
+/// A lease keeps a second run from copying at the same time.
 #[env::boxed(?Send)]
 pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     let connection = &args.mirror.connection;
@@ -108,7 +112,8 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
 }
 
 impl CopyPlan {
-    /// Reads both clusters, and finds the records and group offsets that the target cluster lacks. Fails while consumers run that would process a record twice.
+    /// Reads both clusters, and finds the records and group offsets that the target cluster lacks.
+    /// Fails while consumers run that would process a record twice.
     async fn compute(clusters: &mut ClusterPair, args: &CopyBackArgs) -> Result<CopyPlan, Failure> {
         let mut notes = clusters.scan_target().await?;
         let local_ranges = clusters.local_ranges(Isolation::ReadCommitted).await?;
@@ -143,7 +148,8 @@ impl CopyPlan {
     }
 }
 
-/// Connects to the target of the copy, which is the mirror's former source cluster, with `--target-server` and `--target-config`.
+/// Connects to the target of the copy, which is the mirror's former source cluster, with
+/// `--target-server` and `--target-config`.
 async fn connect_to_target(args: &CopyBackArgs) -> Result<Cluster, Failure> {
     let credentials = Credentials {
         command_config: args.target_config.clone(),
@@ -181,7 +187,9 @@ fn format_plan(missing: &OffsetRanges) -> String {
     rows.to_table()
 }
 
-/// Copies the missing records and tombstones to the target cluster, saves the progress, and then commits the groups' translated offsets there. The JSON output repeats `planned_notes`, which a person has already seen.
+/// Copies the missing records and tombstones to the target cluster, saves the progress, and then
+/// commits the groups' translated offsets there. The JSON output repeats `planned_notes`, which a
+/// person has already seen.
 async fn execute_plan(
     clusters: &mut ClusterPair,
     args: &CopyBackArgs,
@@ -199,7 +207,8 @@ async fn execute_plan(
     let mut copied = copy_records(clusters, &mut producer, missing).await?;
     let tombstones = deletions::rebuild_tombstones(clusters, &local_ranges).await?;
 
-    // No local partition may have grown meanwhile. Otherwise a group could be ahead of the copy, and a key could wrongly seem deleted.
+    // No local partition may have grown meanwhile. Otherwise a group could be ahead of the copy,
+    // and a key could wrongly seem deleted.
     let current_ranges = clusters.local_ranges(Isolation::ReadUncommitted).await?;
     let grown_partition = current_ranges.iter().find(|(topic_partition, range)| {
         local_ranges
@@ -251,7 +260,8 @@ async fn execute_plan(
     ))
 }
 
-/// Sends the committed records in the ranges `missing` to the target. Returns the number of records.
+/// Sends the committed records in the ranges `missing` to the target. Returns the number of
+/// records.
 async fn copy_records(
     clusters: &ClusterPair,
     producer: &mut CopyProducer,

@@ -1,4 +1,5 @@
-//! `walser mirror promote`: shows what would stay behind, begins the promotion, and waits for its end.
+//! `walser mirror promote`: shows what would stay behind, begins the promotion, and waits for its
+//! end.
 
 use std::time::Duration;
 
@@ -22,15 +23,16 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const UNKNOWN_RISKS: &str = "topics and partitions that the mirror has not seen yet stay at the source\n\
                       each group keeps what it has committed here, also in a trial\n";
 
-/// Formats a line for each partition that can lose something if the mirror is promoted by force, without waiting for the source cluster.
+/// Formats a line for each partition that can lose something if the mirror is promoted by force,
+/// without waiting for the source cluster.
 fn format_risks(status: &Status) -> String {
     let unpromoted = status
         .partitions
         .iter()
         .filter(|partition| partition.state != "promoted");
     join_lines(unpromoted.filter_map(|partition| {
-        // For this long, the source may have got records that the mirror has not seen. Zero seconds are no risk only while the
-        // partition is still copying.
+        // For this long, the source may have got records that the mirror has not seen. Zero seconds
+        // are no risk only while the partition is still copying.
         let is_copying = partition.state == "copying";
         let seconds_behind = partition
             .lag_seconds
@@ -59,7 +61,8 @@ fn format_risks(status: &Status) -> String {
     }))
 }
 
-/// Describes each problem and each partition that a mirror's promotion still waits for. A sealed partition has copied everything, and is ready.
+/// Describes each problem and each partition that a mirror's promotion still waits for. A sealed
+/// partition has copied everything, and is ready.
 fn pending_reasons(status: &Status) -> impl Iterator<Item = String> {
     let unfinished = status.partitions.iter().filter(|partition| {
         partition.reason.is_some() || !["sealed", "promoted"].contains(&&*partition.state)
@@ -93,7 +96,8 @@ fn pending_reasons(status: &Status) -> impl Iterator<Item = String> {
         )
 }
 
-/// Fetches the checklist of what a mirror's promotion would leave behind at the source. If the user is no super user, the list only says so.
+/// Fetches the checklist of what a mirror's promotion would leave behind at the source. If the user
+/// is no super user, the list only says so.
 async fn fetch_checklist(mirror: &MirrorArgs) -> Result<Vec<Check>, Failure> {
     let node = Box::pin(NodeClient::connect(&mirror.connection)).await?;
     let reason = match node
@@ -112,7 +116,8 @@ async fn fetch_checklist(mirror: &MirrorArgs) -> Result<Vec<Check>, Failure> {
     }])
 }
 
-/// Formats a promotion's checklist. Each kind of check is shortened on its own, so that a long one hides no other.
+/// Formats a promotion's checklist. Each kind of check is shortened on its own, so that a long one
+/// hides no other.
 fn format_checklist(checks: &[Check]) -> String {
     let format_check = |check: &Check| {
         format!(
@@ -127,7 +132,9 @@ fn format_checklist(checks: &[Check]) -> String {
         .collect()
 }
 
-/// Promotes a mirror, which makes its topics writable, and waits for that. First prints the checklist of what stays at the source, and asks for confirmation if the promotion is forced or the checklist has warnings.
+/// Promotes a mirror, which makes its topics writable, and waits for that. First prints the
+/// checklist of what stays at the source, and asks for confirmation if the promotion is forced or
+/// the checklist has warnings.
 pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
     let mirror = &args.mirror;
     let initial_status = fetch_status(mirror).await?;
@@ -186,7 +193,9 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
     wait_for_promotion(args, initial_status.stage).await
 }
 
-/// Waits up to `--wait` for a mirror's promotion to finish, and prints what it waits for. Also fails if records stayed at the source, unless the promotion was forced, or `initial_stage` shows that it had finished before this command.
+/// Waits up to `--wait` for a mirror's promotion to finish, and prints what it waits for. Also
+/// fails if records stayed at the source, unless the promotion was forced, or `initial_stage` shows
+/// that it had finished before this command.
 async fn wait_for_promotion(args: &PromoteArgs, initial_stage: MirrorStage) -> Result<(), Failure> {
     let mirror = &args.mirror;
     let deadline = Deadline::after(args.wait);

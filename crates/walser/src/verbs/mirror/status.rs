@@ -13,7 +13,8 @@ use crate::verbs::recover::NodeClient;
 /// The most lines of one list in the text output. JSON has all.
 const LINES_MAX: usize = 20;
 
-/// Sends a request about mirrors to a node, and decodes the response. Fails if the broker is not Walser.
+/// Sends a request about mirrors to a node, and decodes the response. Fails if the broker is not
+/// Walser.
 pub(super) async fn call_mirror_api<T: DeserializeOwned>(
     connection: &ConnectionArgs,
     request: MirrorRequest,
@@ -47,7 +48,8 @@ pub(super) enum Detail {
     PerPartition,
 }
 
-/// Formats a mirror's status: a heading, a table with the state and the lag of each topic or partition, and its problems.
+/// Formats a mirror's status: a heading, a table with the state and the lag of each topic or
+/// partition, and its problems.
 pub(super) fn format_status(status: &Status, detail: Detail) -> String {
     let is_per_partition = detail == Detail::PerPartition;
     let mut rows = Rows::new(if is_per_partition {

@@ -1,6 +1,7 @@
 //! `walser topic produce --follow FILE`: sends the lines of a growing file, each at least once.
 //!
-//! The position is saved after the lines before it are acknowledged. So a crash repeats lines, and loses none.
+//! The position is saved after the lines before it are acknowledged. So a crash repeats lines, and
+//! loses none.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -29,7 +30,8 @@ const ACK_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 const POSITION_BYTES_MAX: u64 = 1 << 20;
 
-/// Sends the lines of `file` as it grows, each at least once: the read position is saved after each acknowledged chunk. Runs until it is interrupted. Returns the number of records and their bytes.
+/// Sends the lines of `file` as it grows, each at least once: the read position is saved after each
+/// acknowledged chunk. Runs until it is interrupted. Returns the number of records and their bytes.
 pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), Failure> {
     let mut signals = StopSignals::listen()?;
     let (file, cluster, encoder) = tokio::select! {
@@ -114,7 +116,9 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     Ok((records, bytes))
 }
 
-/// Waits until the file's directory exists and the cluster responds, because a machine that boots may start this command first. Returns the file's path with a canonical directory, the cluster and the schema encoder.
+/// Waits until the file's directory exists and the cluster responds, because a machine that boots
+/// may start this command first. Returns the file's path with a canonical directory, the cluster
+/// and the schema encoder.
 async fn wait_for_directory_and_cluster(
     args: &ProduceArgs,
     file: &Path,
@@ -127,7 +131,8 @@ async fn wait_for_directory_and_cluster(
         let attempt = async {
             let directory = directory.canonicalize().map_err(|error| {
                 let is_missing = error.kind() == ErrorKind::NotFound;
-                // A missing directory counts as unreachable, so that it is retried like a missing broker.
+                // A missing directory counts as unreachable, so that it is retried like a missing
+                // broker.
                 let kind = if is_missing {
                     FailureKind::Unreachable
                 } else {
@@ -156,7 +161,8 @@ async fn wait_for_directory_and_cluster(
     }
 }
 
-/// Sends lines as records, and returns how many were acknowledged. Skips an invalid or rejected line with a warning, because it would otherwise stop every restart too.
+/// Sends lines as records, and returns how many were acknowledged. Skips an invalid or rejected
+/// line with a warning, because it would otherwise stop every restart too.
 async fn send_lines(
     args: &ProduceArgs,
     encoder: &Encoder,
@@ -208,9 +214,11 @@ fn is_caused_by_line(args: &ProduceArgs, error: &ClientError) -> bool {
     use ErrorCode::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
     match error {
         ClientError::RecordTooLarge { .. } => true,
-        // A partition from `--partition` is wrong for every line. One from a line's JSON is wrong for that line alone.
+        // A partition from `--partition` is wrong for every line. One from a line's JSON is wrong
+        // for that line alone.
         ClientError::UnknownPartition { partition, .. } => args.partition != Some(*partition),
-        // Without `--json`, an invalid record means that all lines are invalid in the same way, such as by lacking a key.
+        // Without `--json`, an invalid record means that all lines are invalid in the same way,
+        // such as by lacking a key.
         _ => error.code().is_some_and(|code| {
             matches!(code, MessageTooLarge | RecordListTooLarge)
                 || (args.json && matches!(code, InvalidRecord | InvalidTimestamp))
@@ -218,7 +226,8 @@ fn is_caused_by_line(args: &ProduceArgs, error: &ClientError) -> bool {
     }
 }
 
-/// Returns the default file for the saved read position of `--follow`, in the user's XDG state directory. Its name differs for each followed file, cluster and topic.
+/// Returns the default file for the saved read position of `--follow`, in the user's XDG state
+/// directory. Its name differs for each followed file, cluster and topic.
 fn default_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<PathBuf, Failure> {
     let dir_from_env = |name| {
         std::env::var_os(name)

@@ -25,7 +25,8 @@ pub(super) struct Chunk {
     pub is_io_error: bool,
 }
 
-/// Reads standard input on a separate thread, because reading blocks. Returns the channel that gets its lines, in chunks.
+/// Reads standard input on a separate thread, because reading blocks. Returns the channel that gets
+/// its lines, in chunks.
 pub(super) fn read_lines() -> mpsc::Receiver<Chunk> {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
@@ -72,7 +73,9 @@ impl<'a> LineReader<'a> {
         })
     }
 
-    /// Reads the lines that are available, at least one, without waiting for more. Returns them with whether the input has ended or failed. Blank lines are held back until another line follows, so that those at the end are dropped.
+    /// Reads the lines that are available, at least one, without waiting for more. Returns them
+    /// with whether the input has ended or failed. Blank lines are held back until another line
+    /// follows, so that those at the end are dropped.
     fn read_chunk(&mut self) -> (Chunk, bool) {
         let mut chunk = Chunk::default();
         let mut bytes = 0;
@@ -184,7 +187,8 @@ pub(in crate::verbs) fn decode_text<'a>(
     Ok(Box::new(BufReader::new(text)))
 }
 
-/// Converts UTF-16 to UTF-8. The readers of `encoding_rs_io` would replace what is malformed, and so change a record.
+/// Converts UTF-16 to UTF-8. The readers of `encoding_rs_io` would replace what is malformed, and
+/// so change a record.
 struct Utf16Reader<R> {
     input: R,
     /// `None` after the end of the input.
@@ -193,7 +197,8 @@ struct Utf16Reader<R> {
 }
 
 impl<R: BufRead> Read for Utf16Reader<R> {
-    /// Reads UTF-16 input as UTF-8. Malformed input fails on the next call, after the valid text before it has been returned.
+    /// Reads UTF-16 input as UTF-8. Malformed input fails on the next call, after the valid text
+    /// before it has been returned.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         loop {
             if self.has_failed {

@@ -1,4 +1,5 @@
-//! What producing from standard input and from a followed file share: the topic, the producer, and a line as a record.
+//! What producing from standard input and from a followed file share: the topic, the producer, and
+//! a line as a record.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::verbs::{record_json, suggestions};
 /// With `--follow`, records are retried through any outage, because their lines wait in their file.
 const FOLLOW_DELIVERY_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-/// Creates the producer for `walser topic produce`. It is idempotent with `acks=all`. With `--follow`, it retries through any outage, because the lines wait in their file.
+/// Creates the producer for `walser topic produce`. It is idempotent with `acks=all`. With
+/// `--follow`, it retries through any outage, because the lines wait in their file.
 pub(super) fn new_producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
     let acks = Acks::from(args.acks);
     let defaults = ProducerOptions::default();
@@ -33,7 +35,8 @@ pub(super) fn new_producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
     Producer::new(cluster, options)
 }
 
-/// Makes sure that the topic exists, and lets the broker create it otherwise. Announces a new one and suggests a similar name, because the name may be a typing error.
+/// Makes sure that the topic exists, and lets the broker create it otherwise. Announces a new one
+/// and suggests a similar name, because the name may be a typing error.
 pub(super) async fn find_or_create_topic(cluster: &Cluster, name: &str) -> Result<(), Failure> {
     match cluster.topic(name).await {
         Err(ClientError::UnknownTopic { .. }) => {}
@@ -58,8 +61,8 @@ pub(super) async fn find_or_create_topic(cluster: &Cluster, name: &str) -> Resul
     Ok(())
 }
 
-/// Converts a line of input to a record: parses it as JSON or splits it at the key separator, encodes it with its schemas, and adds the
-/// partition and headers of the arguments.
+/// Converts a line of input to a record: parses it as JSON or splits it at the key separator,
+/// encodes it with its schemas, and adds the partition and headers of the arguments.
 pub(super) fn line_to_record(
     args: &ProduceArgs,
     encoder: &Encoder,

@@ -203,7 +203,8 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     }
 }
 
-/// Sends a request that changes the AMQP topology. Prints `outcome`, a word such as "declared", or that there was nothing to change.
+/// Sends a request that changes the AMQP topology. Prints `outcome`, a word such as "declared", or
+/// that there was nothing to change.
 async fn send_change(
     connection: &ConnectionArgs,
     request: AmqpRequest,
@@ -229,7 +230,8 @@ async fn send_change(
     )?)
 }
 
-/// Sends a request that purges or deletes a queue, and prints `outcome` with the number of dropped messages.
+/// Sends a request that purges or deletes a queue, and prints `outcome` with the number of dropped
+/// messages.
 async fn drop_messages(
     connection: &ConnectionArgs,
     request: AmqpRequest,
@@ -442,7 +444,8 @@ async fn list_bindings(HostsArgs { vhost, connection }: HostsArgs) -> Result<(),
     Ok(rows.print(connection.output)?)
 }
 
-/// Lists, sets or deletes AMQP policies. Before a change, warns of keys without effect and of messages that may be dropped.
+/// Lists, sets or deletes AMQP policies. Before a change, warns of keys without effect and of
+/// messages that may be dropped.
 async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
     match verb {
         PolicyVerb::List(HostsArgs { vhost, connection }) => {
@@ -545,7 +548,9 @@ async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
     }
 }
 
-/// Purges or deletes a queue with the request that `build_request` makes from its virtual host and name. Asks for confirmation first if the queue has messages. `outcome` is the word to print, such as "purged".
+/// Purges or deletes a queue with the request that `build_request` makes from its virtual host and
+/// name. Asks for confirmation first if the queue has messages. `outcome` is the word to print,
+/// such as "purged".
 async fn purge_or_delete_queue(
     WithConsent {
         args: NameArgs { name, of: scope },
@@ -593,7 +598,8 @@ async fn purge_or_delete_queue(
     .await
 }
 
-/// Whether `backlog` belongs to a queue that the policy's pattern matches. Another policy may still take precedence.
+/// Whether `backlog` belongs to a queue that the policy's pattern matches. Another policy may still
+/// take precedence.
 fn policy_matches_queue(definition: &PolicyDefinition, backlog: &insight::Backlog) -> bool {
     // Outside the default virtual host, a queue's backlog is named `VHOST/QUEUE`.
     let prefix = if definition.vhost == "/" {
@@ -612,7 +618,8 @@ fn policy_matches_queue(definition: &PolicyDefinition, backlog: &insight::Backlo
     })
 }
 
-/// Lists the queues whose waiting messages the limits in `policies` can drop, and asks for confirmation if there are any.
+/// Lists the queues whose waiting messages the limits in `policies` can drop, and asks for
+/// confirmation if there are any.
 async fn confirm_policy_limits(
     connection: &ConnectionArgs,
     policies: &[PolicyDefinition],
@@ -653,7 +660,8 @@ async fn confirm_policy_limits(
     Ok(())
 }
 
-/// Removes users, permissions, policies and default queue types from a RabbitMQ definitions file, for `--topology-only`.
+/// Removes users, permissions, policies and default queue types from a RabbitMQ definitions file,
+/// for `--topology-only`.
 fn retain_topology(definitions: &mut Value) {
     let Some(sections) = definitions.as_object_mut() else {
         return;
@@ -671,7 +679,8 @@ fn retain_topology(definitions: &mut Value) {
     }
 }
 
-/// Parses the policies of a RabbitMQ definitions file. Those without a virtual host get `vhost`, and invalid ones are skipped.
+/// Parses the policies of a RabbitMQ definitions file. Those without a virtual host get `vhost`,
+/// and invalid ones are skipped.
 fn parse_policies(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
     let entries = definitions["policies"].as_array().into_iter().flatten();
     let parse_policy = |entry: &Value| {
@@ -682,7 +691,8 @@ fn parse_policies(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
     entries.filter_map(parse_policy).collect()
 }
 
-/// Imports a definitions file of RabbitMQ. A dry run comes first, so that the user sees what would be left out before anything changes.
+/// Imports a definitions file of RabbitMQ. A dry run comes first, so that the user sees what would
+/// be left out before anything changes.
 async fn import(
     ImportDefinitionsArgs {
         file,

@@ -1,4 +1,5 @@
-//! What the imports from other brokers share: reading a person's file, and asking before anything changes.
+//! What the imports from other brokers share: reading a person's file, and asking before anything
+//! changes.
 
 use std::io::Read;
 use std::path::Path;
@@ -38,14 +39,16 @@ pub(super) enum InvalidUtf8 {
     Replace,
 }
 
-/// Decodes UTF-8 or UTF-16, and removes a byte order mark. Editors add that mark, and PowerShell saves as UTF-16. Returns `None` for invalid text that is not to be replaced.
+/// Decodes UTF-8 or UTF-16, and removes a byte order mark. Editors add that mark, and PowerShell
+/// saves as UTF-16. Returns `None` for invalid text that is not to be replaced.
 fn decode_utf8_or_utf16(bytes: &[u8], invalid_utf8: InvalidUtf8) -> Option<String> {
     let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
     let may_replace = invalid_utf8 == InvalidUtf8::Replace && encoding == encoding_rs::UTF_8;
     (!has_errors || may_replace).then(|| text.into_owned())
 }
 
-/// Reads the text of a file to import, or of standard input for `-`. Accepts UTF-8 and UTF-16, up to 64 MiB.
+/// Reads the text of a file to import, or of standard input for `-`. Accepts UTF-8 and UTF-16, up
+/// to 64 MiB.
 #[expect(
     clippy::disallowed_methods,
     reason = "a person's file is no part of the broker's disk"
@@ -71,7 +74,9 @@ pub(super) fn read_text_file(file: &Path, invalid_utf8: InvalidUtf8) -> Result<S
         .ok_or_else(|| unusable(&"the file is neither UTF-8 nor UTF-16"))
 }
 
-/// Prints `notes` on what an import leaves out, and returns whether to import, which is false for a dry run. If there are notes, a user at a terminal is asked, and a no is a failure. A script, which has no terminal, goes on.
+/// Prints `notes` on what an import leaves out, and returns whether to import, which is false for a
+/// dry run. If there are notes, a user at a terminal is asked, and a no is a failure. A script,
+/// which has no terminal, goes on.
 pub(super) fn confirm_import(
     consent: &ImportConsent,
     notes: impl Iterator<Item = String>,

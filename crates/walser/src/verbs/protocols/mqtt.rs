@@ -84,7 +84,8 @@ async fn send_change(
     )?)
 }
 
-/// Prints the counts of MQTT sessions, shared subscriptions and retained messages, and the mappings from MQTT topic prefixes to Kafka topics.
+/// Prints the counts of MQTT sessions, shared subscriptions and retained messages, and the mappings
+/// from MQTT topic prefixes to Kafka topics.
 async fn status(connection: &ConnectionArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(connection).await?;
     let ShardStats {
@@ -129,7 +130,8 @@ fn time_json(ms: i64) -> Value {
     )
 }
 
-/// Builds a table with a row for each MQTT session. The node is the one that its client is connected to. A session that never expires has no expiry.
+/// Builds a table with a row for each MQTT session. The node is the one that its client is
+/// connected to. A session that never expires has no expiry.
 fn session_rows(sessions: &[Summary]) -> Rows {
     let mut rows = Rows::new(&[
         "client",
@@ -224,7 +226,8 @@ async fn describe(args: &ClientArgs) -> Result<(), Failure> {
     )?)
 }
 
-/// The payload of a retained message as text. Bytes that are not UTF-8 become U+FFFD. `walser topic consume` shows records exactly.
+/// The payload of a retained message as text. Bytes that are not UTF-8 become U+FFFD.
+/// `walser topic consume` shows records exactly.
 fn payload_json(retained: &RetainedMessage) -> Value {
     json!(String::from_utf8_lossy(&retained.message.payload))
 }
@@ -256,7 +259,8 @@ async fn list_retained(args: &RetainedArgs) -> Result<(), Failure> {
     Ok(rows.print(args.connection.output)?)
 }
 
-/// Prints one level of the tree of retained MQTT topics below `prefix`, with the size and the payload of each message there.
+/// Prints one level of the tree of retained MQTT topics below `prefix`, with the size and the
+/// payload of each message there.
 async fn print_topic_tree(TreeArgs { prefix, connection }: &TreeArgs) -> Result<(), Failure> {
     let prefix = prefix.trim_end_matches('#');
     let prefix = if prefix.is_empty() || prefix.ends_with('/') {

@@ -21,7 +21,8 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::recover::NodeClient;
 
-/// Runs a `walser service` command, which declares, deletes, inspects or calls services on NATS subjects.
+/// Runs a `walser service` command, which declares, deletes, inspects or calls services on NATS
+/// subjects.
 #[env::boxed(?Send)]
 pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
     match verb {
@@ -102,7 +103,9 @@ pub(crate) async fn run(verb: NatsVerb) -> Result<(), Failure> {
     }
 }
 
-/// Converts the flags of `walser service declare` to the mode of a NATS service. It stores its messages in a topic, calls a worker at an interval, or routes calls to actors: one for the whole service, for each session, or for each key.
+/// Converts the flags of `walser service declare` to the mode of a NATS service. It stores its
+/// messages in a topic, calls a worker at an interval, or routes calls to actors: one for the whole
+/// service, for each session, or for each key.
 fn service_mode(args: &DeclareArgs) -> Mode {
     let to_millis = |duration: Duration| duration.as_millis().try_into().unwrap_or(u64::MAX);
     let actor_mode = |actor_scope| {
@@ -126,7 +129,9 @@ fn service_mode(args: &DeclareArgs) -> Mode {
     }
 }
 
-/// Formats the options of a NATS service's mode as the flags of `walser service declare`. `Keyed` is a service with actors, `Timed` one that calls a worker at an interval, and `Bound` one that stores its messages in a topic.
+/// Formats the options of a NATS service's mode as the flags of `walser service declare`. `Keyed`
+/// is a service with actors, `Timed` one that calls a worker at an interval, and `Bound` one that
+/// stores its messages in a topic.
 fn format_mode_flags(mode: &Mode) -> String {
     let format_duration = |ms: u64| {
         format!("{:#}", jiff::SignedDuration::from_millis(ms.cast_signed())).replace(' ', "")
@@ -167,7 +172,8 @@ async fn send_change(
     )?)
 }
 
-/// Prints a table of the declared NATS services, with their workers, live actors or timers, waiting calls and call statistics.
+/// Prints a table of the declared NATS services, with their workers, live actors or timers, waiting
+/// calls and call statistics.
 async fn list_services(connection: &ConnectionArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&[
         "pattern",
@@ -200,7 +206,8 @@ async fn list_services(connection: &ConnectionArgs) -> Result<(), Failure> {
     Ok(rows.print(connection.output)?)
 }
 
-/// Prints a row for each endpoint of each running application that uses the NATS services API. An instance without endpoints gets one row.
+/// Prints a row for each endpoint of each running application that uses the NATS services API. An
+/// instance without endpoints gets one row.
 async fn list_instances(connection: &ConnectionArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&[
         "name",
@@ -237,7 +244,8 @@ async fn list_instances(connection: &ConnectionArgs) -> Result<(), Failure> {
     Ok(rows.print(connection.output)?)
 }
 
-/// Prints the stored state and the reminders, which are durable timers, of the actor that the NATS `subject` reaches.
+/// Prints the stored state and the reminders, which are durable timers, of the actor that the NATS
+/// `subject` reaches.
 async fn print_actor_state(subject: String, connection: &ConnectionArgs) -> Result<(), Failure> {
     let nats::ActorState { state, reminders } = NodeClient::connect(connection)
         .await?
@@ -272,7 +280,8 @@ async fn print_actor_state(subject: String, connection: &ConnectionArgs) -> Resu
     )?)
 }
 
-/// Sends a request to a NATS subject, and prints the reply. Fails if the reply has an error code in its headers.
+/// Sends a request to a NATS subject, and prints the reply. Fails if the reply has an error code in
+/// its headers.
 async fn call_service(
     CallArgs {
         subject,

@@ -21,7 +21,8 @@ use self::requests::{
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
-/// Runs a `walser notify` subcommand, which manages notifications to the end users of an application.
+/// Runs a `walser notify` subcommand, which manages notifications to the end users of an
+/// application.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
     match verb {
@@ -228,7 +229,8 @@ fn build_notification(user: Option<String>, args: &MessageArgs) -> Result<Box<Se
     }))
 }
 
-/// Formats the notification applications as a table, with their counts of templates, users, messages and deliveries.
+/// Formats the notification applications as a table, with their counts of templates, users,
+/// messages and deliveries.
 fn apps_table(apps: &[App]) -> String {
     let mut rows = Rows::new(&[
         "name",

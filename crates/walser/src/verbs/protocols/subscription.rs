@@ -39,7 +39,9 @@ pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Resul
     print_subscription(&node, node.call_admin(request).await?, args).await
 }
 
-/// Fetches and prints the messages of the subscription `token`, which the node keeps for this command, until `--max` or a signal. If printing fails, it abandons the subscription instead of finishing it, which tells the node that the last messages were not printed.
+/// Fetches and prints the messages of the subscription `token`, which the node keeps for this
+/// command, until `--max` or a signal. If printing fails, it abandons the subscription instead of
+/// finishing it, which tells the node that the last messages were not printed.
 #[env::boxed(?Send)]
 async fn print_subscription(
     node: &NodeClient,
@@ -59,7 +61,8 @@ async fn print_subscription(
         let mut messages = tokio::select! {
             messages = &mut request => messages?,
             () = signals.recv() => {
-                // The node may have taken messages from a queue already, so the pending request is still awaited.
+                // The node may have taken messages from a queue already, so the pending request is
+                // still awaited.
                 remaining_count = Some(0);
                 let no_response = || Failure::failed("the node does not answer");
                 timeout(STOP_TIMEOUT, request).await.ok_or_else(no_response)??
@@ -121,7 +124,9 @@ enum PayloadLabel {
     Name,
 }
 
-/// Prints received messages as lines of JSON, or as their payloads. A message's name is the routing key, MQTT topic or NATS subject that it was published under. Escapes control characters for a terminal.
+/// Prints received messages as lines of JSON, or as their payloads. A message's name is the routing
+/// key, MQTT topic or NATS subject that it was published under. Escapes control characters for a
+/// terminal.
 fn print_messages(
     messages: &[ReceivedMessage],
     format: OutputFormat,

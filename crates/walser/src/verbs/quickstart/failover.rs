@@ -1,7 +1,8 @@
-//! `walser quickstart --nodes N`: starts several brokers, kills a leader while records are written, and shows
-//! that none is missing and how long writing paused.
+//! `walser quickstart --nodes N`: starts several brokers, kills a leader while records are written,
+//! and shows that none is missing and how long writing paused.
 //!
-//! The brokers are processes of their own, so that one can be killed like a machine that loses power.
+//! The brokers are processes of their own, so that one can be killed like a machine that loses
+//! power.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +28,8 @@ const WRITE_AFTER_KILL: Duration = Duration::from_secs(4);
 /// How long the replicas may take to be in sync, and the records to come back.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a local cluster, and demonstrates that it survives the loss of a leader. The nodes then keep serving until a stop signal arrives,
-/// unless `--exit` is given.
+/// Starts a local cluster, and demonstrates that it survives the loss of a leader. The nodes then
+/// keep serving until a stop signal arrives, unless `--exit` is given.
 pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let mut signals = StopSignals::listen()?;
@@ -64,7 +65,8 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     nodes.stop_all().await
 }
 
-/// Writes records while it kills their leader, checks that every acknowledged record can be read, and starts the node again.
+/// Writes records while it kills their leader, checks that every acknowledged record can be read,
+/// and starts the node again.
 async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure> {
     let options = ClientOptions::named("walser-quickstart");
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
@@ -135,7 +137,8 @@ async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure>
     Ok(())
 }
 
-/// Waits until the demonstration topic has a replica in sync on every node, up to three. Returns the leader and the size of the ISR.
+/// Waits until the demonstration topic has a replica in sync on every node, up to three. Returns
+/// the leader and the size of the ISR.
 async fn wait_until_in_sync(
     env: &Env,
     admin: &Admin,
@@ -164,7 +167,8 @@ async fn wait_until_in_sync(
     }
 }
 
-/// Reads the topic from its start. Returns how many of the `sent` records are missing. Each value is `run_id` followed by a sequence number.
+/// Reads the topic from its start. Returns how many of the `sent` records are missing. Each value
+/// is `run_id` followed by a sequence number.
 async fn count_missing(
     env: &Env,
     cluster: &Cluster,

@@ -1,4 +1,5 @@
-//! Brokers as processes of their own, on this machine. Each writes its log lines to a file beside its directory.
+//! Brokers as processes of their own, on this machine. Each writes its log lines to a file beside
+//! its directory.
 //!
 //! They start together, because the nodes of an earlier run wait for a majority.
 
@@ -49,7 +50,8 @@ struct PrintedListeners {
 }
 
 impl LocalCluster {
-    /// Chooses the data directory and a port for each broker, without starting them. A cluster from an earlier run keeps all its nodes. A default port that is in use is replaced by a free one.
+    /// Chooses the data directory and a port for each broker, without starting them. A cluster from
+    /// an earlier run keeps all its nodes. A default port that is in use is replaced by a free one.
     pub(super) async fn new(env: &Env, args: &QuickstartArgs) -> Result<LocalCluster, Failure> {
         let has_node =
             |dir: &Path, node_id: u16| env.disk.exists(&dir.join(format!("node-{node_id}")));
@@ -131,7 +133,8 @@ impl LocalCluster {
         protocols::format_examples(*address, listeners.console.as_deref(), &listeners.others)
     }
 
-    /// Starts the brokers that do not run, and waits until they are ready. They start together, because the nodes of an earlier run wait for a majority.
+    /// Starts the brokers that do not run, and waits until they are ready. They start together,
+    /// because the nodes of an earlier run wait for a majority.
     pub(super) async fn start_all(&mut self) -> Result<(), Failure> {
         let unusable = |error| {
             let message = format!(
@@ -166,7 +169,8 @@ impl LocalCluster {
         self.data_dir.join(format!("node-{}.log", index + 1))
     }
 
-    /// Starts the process of the broker at `index`, with its log in a file. The returned channel gets the listeners that it prints, once it is ready.
+    /// Starts the process of the broker at `index`, with its log in a file. The returned channel
+    /// gets the listeners that it prints, once it is ready.
     fn spawn(&mut self, index: usize) -> Result<oneshot::Receiver<PrintedListeners>, Failure> {
         let node_id = index + 1;
         let log = self

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 use crate::verbs::start::ProtocolListener;
 
-/// The quickstart's value of the setting `protocols`. `all` alone leaves RabbitMQ's management API off.
+/// The quickstart's value of the setting `protocols`. `all` alone leaves RabbitMQ's management API
+/// off.
 pub(super) const PROTOCOLS_SETTING: &str = if cfg!(all(feature = "amqp", feature = "http")) {
     "all,amqp-management"
 } else {
@@ -84,7 +85,8 @@ const EXAMPLES: [Example; 9] = [
     },
 ];
 
-/// Formats an example command for each protocol that one broker serves, with its address filled in. `console_url` is the URL of its web console.
+/// Formats an example command for each protocol that one broker serves, with its address filled in.
+/// `console_url` is the URL of its web console.
 pub(super) fn format_examples(
     kafka_address: SocketAddr,
     console_url: Option<&str>,

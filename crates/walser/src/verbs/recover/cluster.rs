@@ -19,7 +19,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Recovers a cluster that has lost the majority of its metadata quorum, on the nodes that survive. Prints the plan and asks for confirmation first, and then waits until the cluster works.
+/// Recovers a cluster that has lost the majority of its metadata quorum, on the nodes that survive.
+/// Prints the plan and asks for confirmation first, and then waits until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
     let plan: ClusterRecoveryPlan = node.call_broker(&OperatorRequest::PlanCluster).await?;
@@ -82,7 +83,8 @@ async fn wait_until_healthy(connection: &ConnectionArgs) -> Result<(), Failure> 
     ))
 }
 
-/// Builds a table for a cluster recovery: the surviving nodes that have a replica of each partition, and which records the partition may lose.
+/// Builds a table for a cluster recovery: the surviving nodes that have a replica of each
+/// partition, and which records the partition may lose.
 fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
     for PartitionRisk {
@@ -123,7 +125,8 @@ fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
     rows
 }
 
-/// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the partitions, and the consequences.
+/// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the
+/// partitions, and the consequences.
 fn format_plan(plan: &ClusterRecoveryPlan) -> String {
     let survivors = format_nodes(&plan.survivors);
     let gone = format_nodes(&plan.gone);

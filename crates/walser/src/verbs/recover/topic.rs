@@ -10,7 +10,9 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::{confirm_change, connect, topics};
 
-/// Runs an unclean leader election for partitions without a leader. It elects the node `--node`, or else the replica with the longest log. Prints what each partition may lose, and asks for confirmation first.
+/// Runs an unclean leader election for partitions without a leader. It elects the node `--node`, or
+/// else the replica with the longest log. Prints what each partition may lose, and asks for
+/// confirmation first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
     let mut plans: Vec<PartitionRecoveryPlan> = node
@@ -140,7 +142,9 @@ fn describe_replicas(plan: &PartitionRecoveryPlan) -> String {
     descriptions.collect::<Vec<_>>().join("; ")
 }
 
-/// Describes which records an unclean election of `leader` may lose. The error says why there can be no election. Records that are known to be acknowledged are given up only if the operator has named a `requested_leader`.
+/// Describes which records an unclean election of `leader` may lose. The error says why there can
+/// be no election. Records that are known to be acknowledged are given up only if the operator has
+/// named a `requested_leader`.
 fn describe_loss(
     plan: &PartitionRecoveryPlan,
     leader: Option<NodeId>,
@@ -161,7 +165,8 @@ fn describe_loss(
         ));
     }
 
-    // Each responding replica comes with its last leader epoch, its log end offset and its high watermark.
+    // Each responding replica comes with its last leader epoch, its log end offset and its high
+    // watermark.
     let Some((node, epoch, log_end, _)) = plan
         .replica_offsets()
         .find(|(node, ..)| Some(*node) == leader)

@@ -17,7 +17,8 @@ use crate::failure::Failure;
 /// The texts of the schemas in memory. A parsed schema takes a small multiple of its text.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 const SCHEMAS_MAX: usize = 4_096;
-/// The most unknown ids that are remembered. Binary data that only looks as if it had a schema id can name any number of them.
+/// The most unknown ids that are remembered. Binary data that only looks as if it had a schema id
+/// can name any number of them.
 const MISSES_MAX: usize = 65_536;
 /// How long an id counts as unknown. An import can bring its schema later.
 const MISS_TTL: Duration = Duration::from_millis(500);
@@ -77,7 +78,9 @@ impl SchemaCache {
         self.registry.is_absent()
     }
 
-    /// Returns the schema with this id or GUID, from the cache or else from the registry. Returns `None` if there is no such schema, or no registry. A miss is cached briefly too, because binary data can look as if it had a schema id.
+    /// Returns the schema with this id or GUID, from the cache or else from the registry. Returns
+    /// `None` if there is no such schema, or no registry. A miss is cached briefly too, because
+    /// binary data can look as if it had a schema id.
     pub(super) async fn get_or_fetch(
         &self,
         schema_id: SchemaId,
@@ -114,7 +117,8 @@ impl SchemaCache {
 }
 
 impl CacheEntries {
-    /// Parses a fetched schema, which `bundle` has together with its imports, and adds it to the cache. A full cache is emptied first.
+    /// Parses a fetched schema, which `bundle` has together with its imports, and adds it to the
+    /// cache. A full cache is emptied first.
     fn insert(
         &mut self,
         schema_id: SchemaId,

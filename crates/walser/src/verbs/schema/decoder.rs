@@ -1,6 +1,7 @@
 //! Decodes the keys and values of records that name a schema.
 //!
-//! A record names its schema by an id or a GUID. Other bytes can look like one, so a key or value stays as it is if it has no schema or does not match it.
+//! A record names its schema by an id or a GUID. Other bytes can look like one, so a key or value
+//! stays as it is if it has no schema or does not match it.
 
 use std::collections::HashSet;
 use std::io::IsTerminal;
@@ -24,14 +25,16 @@ const FAILURES_MAX: usize = 100;
 pub(in crate::verbs) struct Decoder {
     /// `None` if nothing is decoded.
     schemas: Option<SchemaCache>,
-    /// With `--decode`, a failed look-up ends the command. By default it must not keep anybody from reading.
+    /// With `--decode`, a failed look-up ends the command. By default it must not keep anybody from
+    /// reading.
     is_required: bool,
     failed_ids: HashSet<SchemaId>,
     warned_ids: HashSet<SchemaId>,
 }
 
 impl Decoder {
-    /// Creates a decoder for keys and values with schemas. It decodes with `--decode`, and by default on a terminal. Otherwise it leaves all records as they are.
+    /// Creates a decoder for keys and values with schemas. It decodes with `--decode`, and by
+    /// default on a terminal. Otherwise it leaves all records as they are.
     pub(in crate::verbs) fn new(
         connection: &ConnectionArgs,
         args: &DecodeArgs,
@@ -48,7 +51,8 @@ impl Decoder {
         })
     }
 
-    /// Decodes the key and the value of `record` with the schemas that they name. Returns nothing for either if decoding is off.
+    /// Decodes the key and the value of `record` with the schemas that they name. Returns nothing
+    /// for either if decoding is off.
     pub(in crate::verbs) async fn decode(
         &mut self,
         record: &ConsumedRecord,
@@ -67,7 +71,9 @@ impl Decoder {
         })
     }
 
-    /// Decodes the key or the value of `record`, whose content is `bytes`. The schema id is in a header or at the start of `bytes`. Returns `None` if there is no id or decoding fails, and warns once for each schema. A failed registry look-up is an error only with `--decode`.
+    /// Decodes the key or the value of `record`, whose content is `bytes`. The schema id is in a
+    /// header or at the start of `bytes`. Returns `None` if there is no id or decoding fails, and
+    /// warns once for each schema. A failed registry look-up is an error only with `--decode`.
     async fn decode_field(
         &mut self,
         record: &ConsumedRecord,
@@ -99,7 +105,8 @@ impl Decoder {
                 }
                 Err(error) => format!("it does not fit schema {schema_id}: {error}"),
             },
-            // Binary data can look as if it began with a schema id, so an unknown id is worth a warning only with `--decode`.
+            // Binary data can look as if it began with a schema id, so an unknown id is worth a
+            // warning only with `--decode`.
             Ok(None) if !self.is_required => return Ok(None),
             Ok(None) if schemas.lacks_registry() => {
                 return Err(Failure::failed(
@@ -110,7 +117,8 @@ impl Decoder {
             Err(failure) if self.is_required => return Err(failure),
             Err(failure) => {
                 self.failed_ids.insert(schema_id);
-                // Decoding stops altogether, so that a failing registry does not slow down every record.
+                // Decoding stops altogether, so that a failing registry does not slow down every
+                // record.
                 if failure.kind == FailureKind::Unreachable || self.failed_ids.len() >= FAILURES_MAX
                 {
                     self.schemas = None;

@@ -1,4 +1,5 @@
-//! `walser schema diff`. The command compares the schemas itself, so the subject's level does not matter.
+//! `walser schema diff`. The command compares the schemas itself, so the subject's level does not
+//! matter.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,8 @@ struct ComparedSchema {
     text: String,
 }
 
-/// Prints the differences between two versions of a subject, or between a version and `--file`. The older version defaults to the last one before the newer that is not soft-deleted.
+/// Prints the differences between two versions of a subject, or between a version and `--file`. The
+/// older version defaults to the last one before the newer that is not soft-deleted.
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
     let registry = &open_target(&args.target)?;
     let subject = &args.subject;
@@ -119,7 +121,8 @@ async fn prepare_schema(
     Ok(ComparedSchema { name, schema, text })
 }
 
-/// Formats the difference of two schemas as a unified diff. `similar::TextDiff` would put all of its algorithms into the binary: 1.5 MB.
+/// Formats the difference of two schemas as a unified diff. `similar::TextDiff` would put all of
+/// its algorithms into the binary: 1.5 MB.
 fn unified_diff(old: &ComparedSchema, new: &ComparedSchema) -> String {
     let [old_lines, new_lines] =
         [old, new].map(|schema| similar::DiffableStr::tokenize_lines(&*schema.text));

@@ -26,7 +26,8 @@ struct FieldEncoder {
 }
 
 impl Encoder {
-    /// Fetches the schemas that `--key-schema` and `--value-schema` name. A subject defaults to `TOPIC-key` or `TOPIC-value`. Without these options, the encoder changes nothing.
+    /// Fetches the schemas that `--key-schema` and `--value-schema` name. A subject defaults to
+    /// `TOPIC-key` or `TOPIC-value`. Without these options, the encoder changes nothing.
     pub(in crate::verbs) async fn new(args: &ProduceArgs) -> Result<Encoder, Failure> {
         let options = &args.encode;
         if options.key_schema.is_some() && !args.json && args.key_separator.is_none() {
@@ -88,7 +89,10 @@ impl Encoder {
             .any(|encoder| encoder.side == RecordSide::Value)
     }
 
-    /// Replaces the JSON in the record's key and value by their schema-encoded form, with the schema id in front. With `--json`, `json_line` is the line that the record was parsed from. Its fields `key_decoded` and `value_decoded`, as `topic consume --decode` prints them, win over the plain ones.
+    /// Replaces the JSON in the record's key and value by their schema-encoded form, with the
+    /// schema id in front. With `--json`, `json_line` is the line that the record was parsed from.
+    /// Its fields `key_decoded` and `value_decoded`, as `topic consume --decode` prints them, win
+    /// over the plain ones.
     pub(in crate::verbs) fn encode(
         &self,
         record: &mut NewRecord,
@@ -139,7 +143,8 @@ impl Encoder {
                 }
             };
             *bytes = Some(Bytes::from(encoder.schema_id.prepend_to(&payload?)));
-            // Removes an old schema id in a header, because consumers would prefer it to the new one in the payload.
+            // Removes an old schema id in a header, because consumers would prefer it to the new
+            // one in the payload.
             record
                 .headers
                 .retain(|header| header.name != encoder.side.schema_id_header());

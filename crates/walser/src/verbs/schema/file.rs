@@ -15,7 +15,9 @@ use crate::verbs::produce::decode_text;
 /// Enough for the largest schema in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * TEXT_BYTES_MAX as u64;
 
-/// Reads a schema from `file`, and builds what the registry needs to register or check it. A reference to the latest version, which is -1 here, gets that version's number, because not every registry accepts "latest" there.
+/// Reads a schema from `file`, and builds what the registry needs to register or check it. A
+/// reference to the latest version, which is -1 here, gets that version's number, because not every
+/// registry accepts "latest" there.
 pub(super) async fn load_schema_file(
     registry: &RegistryClient,
     file: &Path,
@@ -60,7 +62,8 @@ pub(super) async fn load_schema_file(
     })
 }
 
-/// Reads the text of a schema from a file, or from standard input for `-`. Fails if it is too large.
+/// Reads the text of a schema from a file, or from standard input for `-`. Fails if it is too
+/// large.
 fn read_schema_text(file: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if file == "-" {
@@ -88,8 +91,8 @@ fn read_schema_text(file: &Path) -> io::Result<String> {
     io::read_to_string(decode_text(bytes.as_slice())?)
 }
 
-/// Guesses the language of a schema from its file's extension and its text. `None` for a text such as `{"type": "string"}`, which is
-/// valid as Avro and as JSON Schema. Both use `.json`.
+/// Guesses the language of a schema from its file's extension and its text. `None` for a text such
+/// as `{"type": "string"}`, which is valid as Avro and as JSON Schema. Both use `.json`.
 fn guess_format(file: &Path, text: &str) -> Option<Format> {
     match file
         .extension()

@@ -1,6 +1,7 @@
 //! `walser schema import`: reads another registry, makes a plan, and carries it out.
 //!
-//! A subject is in the mode IMPORT while it is written. After a kill it stays so, and the next run ends that.
+//! A subject is in the mode IMPORT while it is written. After a kill it stays so, and the next run
+//! ends that.
 
 use registry::RegistryCall;
 use schema_client::import::{
@@ -16,8 +17,9 @@ use crate::failure::Failure;
 use crate::output::{self, escape_control_chars};
 use crate::verbs::StopSignals;
 
-/// Copies the schemas of another registry with their ids, and prints a summary. Changes nothing if the plan has problems. Even after a
-/// failure or a stop signal, it tries to take the subjects out of the mode IMPORT again.
+/// Copies the schemas of another registry with their ids, and prints a summary. Changes nothing if
+/// the plan has problems. Even after a failure or a stop signal, it tries to take the subjects out
+/// of the mode IMPORT again.
 pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let user = args.from_user.as_deref();
     let ca = args.from_ca.as_deref();
@@ -47,7 +49,8 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     }
 
     if !args.dry_run {
-        // Walser's own registry reserves all ids of the source, because records may name ids that are not copied, or not yet.
+        // Walser's own registry reserves all ids of the source, because records may name ids that
+        // are not copied, or not yet.
         if target.is_walser() {
             target
                 .get::<Value>(RegistryCall::Reserve {
@@ -78,7 +81,8 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     print_summary(args, &contents, &plan)
 }
 
-/// Prints the totals of a schema import, including the changed compatibility levels. A dry run also lists each step.
+/// Prints the totals of a schema import, including the changed compatibility levels. A dry run also
+/// lists each step.
 fn print_summary(
     args: &ImportArgs,
     contents: &RegistryContents,

@@ -14,9 +14,11 @@ use crate::cli::connection::ConnectionArgs;
 use crate::failure::{Failure, FailureKind};
 use crate::verbs::credentials;
 
-/// Chooses the schema registry: the one at `--registry`, or else the broker's built-in one. It checks the arguments, and does not connect yet.
+/// Chooses the schema registry: the one at `--registry`, or else the broker's built-in one. It
+/// checks the arguments, and does not connect yet.
 ///
-/// The registry in `--command-config` is only the fallback for a broker without one, because a file from before a migration still names the old registry.
+/// The registry in `--command-config` is only the fallback for a broker without one, because a file
+/// from before a migration still names the old registry.
 pub(super) fn open_registry(
     connection: &ConnectionArgs,
     args: &RegistryArgs,
@@ -54,7 +56,8 @@ pub(super) fn open_registry(
     })
 }
 
-/// Completes `access` with the credentials and TLS settings of the client properties `file`, if that names the same registry. The file's credentials go to no other registry.
+/// Completes `access` with the credentials and TLS settings of the client properties `file`, if
+/// that names the same registry. The file's credentials go to no other registry.
 pub(super) fn merge_file_credentials(
     file: &ClientFile,
     access: RegistryAccess,
@@ -88,7 +91,8 @@ pub(super) fn merge_file_credentials(
     Ok(RegistryAccess { tls, ..credentials })
 }
 
-/// Builds the connection settings for the registry that the command-line `option`, such as `--registry`, names. Its password or token comes from the environment variables for that option.
+/// Builds the connection settings for the registry that the command-line `option`, such as
+/// `--registry`, names. Its password or token comes from the environment variables for that option.
 pub(super) fn registry_access(
     option: &str,
     url: &str,
@@ -118,7 +122,8 @@ pub(super) fn registry_access(
 }
 
 impl From<schema_client::RegistryClientError> for Failure {
-    /// Maps a failure of the schema registry client to an exit code. A broker's error adds its own messages.
+    /// Maps a failure of the schema registry client to an exit code. A broker's error adds its own
+    /// messages.
     fn from(
         schema_client::RegistryClientError { kind, mut messages }: schema_client::RegistryClientError,
     ) -> Failure {
@@ -139,7 +144,8 @@ impl From<schema_client::RegistryClientError> for Failure {
 }
 
 impl From<Failure> for schema_client::RegistryClientError {
-    /// Converts a command's failure, such as that of connecting to the broker, for the schema registry client.
+    /// Converts a command's failure, such as that of connecting to the broker, for the schema
+    /// registry client.
     fn from(Failure { kind, messages }: Failure) -> schema_client::RegistryClientError {
         let kind = match kind {
             FailureKind::Usage => RegistryFailureKind::Usage,

@@ -1,4 +1,5 @@
-//! `walser schema level|mode`. Each prints the effective value after its change, and where that is set.
+//! `walser schema level|mode`. Each prints the effective value after its change, and where that is
+//! set.
 
 use registry::{Config, Level, Mode, ModeView, RegistryCall};
 use serde_json::{Value, json};
@@ -8,7 +9,9 @@ use crate::cli::schema::{LevelArgs, ModeArgs, RegistryTarget};
 use crate::failure::Failure;
 use crate::output::{self, escape_control_chars};
 
-/// Prints the compatibility level of a subject or of the registry, after it has applied `--set` or `--unset`. Prints a hint if the subject's name looks like a level, because the user probably meant `--set`.
+/// Prints the compatibility level of a subject or of the registry, after it has applied `--set` or
+/// `--unset`. Prints a hint if the subject's name looks like a level, because the user probably
+/// meant `--set`.
 pub(super) async fn run_level(args: &LevelArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let subject = args.subject.clone();
@@ -65,7 +68,9 @@ pub(super) async fn run_level(args: &LevelArgs) -> Result<(), Failure> {
     )
 }
 
-/// Prints the mode of a subject or of the registry, such as read-only, after it has applied `--set` or `--unset`. Prints a hint if the subject's name looks like a mode, because the user probably meant `--set`.
+/// Prints the mode of a subject or of the registry, such as read-only, after it has applied `--set`
+/// or `--unset`. Prints a hint if the subject's name looks like a mode, because the user probably
+/// meant `--set`.
 pub(super) async fn run_mode(args: &ModeArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let subject = args.subject.clone();
@@ -122,7 +127,8 @@ enum ValueOrigin {
     Default,
 }
 
-/// Prints that `setting`, the compatibility level or the mode, has the value `name` for a subject or for the registry, and whether the subject inherits it.
+/// Prints that `setting`, the compatibility level or the mode, has the value `name` for a subject
+/// or for the registry, and whether the subject inherits it.
 fn print_setting(
     target: &RegistryTarget,
     subject: Option<&str>,

@@ -20,7 +20,8 @@ pub(super) fn pretty_print(format: Format, text: &str) -> String {
     }
 }
 
-/// Fetches a version of `subject` by its number, even a soft-deleted one, or else the latest one that is not deleted.
+/// Fetches a version of `subject` by its number, even a soft-deleted one, or else the latest one
+/// that is not deleted.
 pub(super) async fn fetch_version(
     registry: &RegistryClient,
     subject: &str,
@@ -47,7 +48,8 @@ pub(super) async fn fetch_version(
     }
 }
 
-/// Builds the failure for a subject that does not exist. It suggests the subject of a topic with that name, one whose name only looks like `SUBJECT:VERSION`, or a similar one.
+/// Builds the failure for a subject that does not exist. It suggests the subject of a topic with
+/// that name, one whose name only looks like `SUBJECT:VERSION`, or a similar one.
 pub(super) async fn unknown_subject(registry: &RegistryClient, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
     let call = RegistryCall::Subjects {

@@ -1,4 +1,5 @@
-//! `walser start --listen` and `--secure`: the listener that they stand for, and how clients reach it.
+//! `walser start --listen` and `--secure`: the listener that they stand for, and how clients reach
+//! it.
 
 use std::net::Ipv6Addr;
 
@@ -22,9 +23,11 @@ pub(super) enum Join {
     WithoutToken,
 }
 
-/// Builds the value of the setting `listeners` from `--listen` and `--secure`. Returns `None` if the options ask for no listener of their own.
+/// Builds the value of the setting `listeners` from `--listen` and `--secure`. Returns `None` if
+/// the options ask for no listener of their own.
 ///
-/// The listener is SASL_SSL with `--secure` or a join token, and also on any address other than loopback unless `--insecure` is given.
+/// The listener is SASL_SSL with `--secure` or a join token, and also on any address other than
+/// loopback unless `--insecure` is given.
 pub(super) fn listener_from_flags(
     args: &StartArgs,
     join: Join,
@@ -56,7 +59,8 @@ pub(super) fn listener_from_flags(
     Ok(Some(listener.to_string()))
 }
 
-/// Formats the lines after a start that tell how clients authenticate: the generated admin password, and the CA file of the broker's own certificates. Empty if clients need neither.
+/// Formats the lines after a start that tell how clients authenticate: the generated admin
+/// password, and the CA file of the broker's own certificates. Empty if clients need neither.
 pub(super) fn format_login_help(config: &BrokerConfig, running: &RunningNode) -> String {
     let admin = config.security.admin_user().unwrap_or("NAME");
     let mut text = String::new();

@@ -1,9 +1,11 @@
-//! Reports the listeners that have left their default ports, where their clients will look for them.
+//! Reports the listeners that have left their default ports, where their clients will look for
+//! them.
 
 use broker::config::{BrokerConfig, Protocol};
 use walser::serve::RunningNode;
 
-/// Formats a warning line for each protocol whose default port was in use, so that its first listener has taken another one.
+/// Formats a warning line for each protocol whose default port was in use, so that its first
+/// listener has taken another one.
 pub(crate) fn format_port_warnings(config: &BrokerConfig, running: &RunningNode) -> String {
     let console_port = running
         .console_urls

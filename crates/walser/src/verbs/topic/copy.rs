@@ -1,7 +1,7 @@
 //! `walser topic copy`: appends the records of one topic to another.
 //!
-//! Only acknowledged records count as copied. The command keeps no position, so a second run copies the
-//! records again.
+//! Only acknowledged records count as copied. The command keeps no position, so a second run copies
+//! the records again.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ const INHERITED_SETTINGS: [&str; 4] = [
     MAX_MESSAGE_BYTES,
 ];
 
-/// Copies a range of a topic's committed records to another topic, in this cluster or in `--target-server`.
+/// Copies a range of a topic's committed records to another topic, in this cluster or in
+/// `--target-server`.
 pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let target_cluster = match args.target_server.clone() {
@@ -123,8 +124,8 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends the reader's records that pass `--grep` to `target`, and counts them in `copied`. Without a target, in a dry run, it only
-/// counts.
+/// Appends the reader's records that pass `--grep` to `target`, and counts them in `copied`.
+/// Without a target, in a dry run, it only counts.
 async fn copy_records(
     args: &CopyArgs,
     mut reader: RangeReader,
@@ -151,7 +152,8 @@ struct TargetTopic {
 }
 
 impl TargetTopic {
-    /// Creates a producer for the target topic in `target_cluster`. A missing topic is created like `source`. Records keep their partition if both topics have as many.
+    /// Creates a producer for the target topic in `target_cluster`. A missing topic is created like
+    /// `source`. Records keep their partition if both topics have as many.
     async fn open(
         args: &CopyArgs,
         source_cluster: &Cluster,
@@ -193,8 +195,8 @@ impl TargetTopic {
         })
     }
 
-    /// Sends `records` to the target topic, and adds the acknowledged ones to `copied`. Waits for every record that it sent, also after
-    /// a failure.
+    /// Sends `records` to the target topic, and adds the acknowledged ones to `copied`. Waits for
+    /// every record that it sent, also after a failure.
     async fn append(&self, records: Vec<ConsumedRecord>, copied: &mut u64) -> Result<(), Failure> {
         let mut deliveries = Vec::with_capacity(records.len());
         let mut result = Ok(());
@@ -235,7 +237,8 @@ impl TargetTopic {
     }
 }
 
-/// Describes a new topic `name` that can hold what `source` holds: it has the same partition count, cleanup policy, retention and size limit.
+/// Describes a new topic `name` that can hold what `source` holds: it has the same partition count,
+/// cleanup policy, retention and size limit.
 async fn new_topic_like(
     cluster: &Cluster,
     source: &Topic,

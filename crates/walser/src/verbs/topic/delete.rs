@@ -1,4 +1,5 @@
-//! `walser topic delete`, by name or by prefix. A prefix, or a topic with waiting messages, needs the user's consent.
+//! `walser topic delete`, by name or by prefix. A prefix, or a topic with waiting messages, needs
+//! the user's consent.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,9 @@ use crate::verbs::{connect, prompt_yes_no, suggestions, topics};
 const LOSS_WARNING: &str =
     "these consumers lose their messages, and a queue is deleted with its topic and its bindings";
 
-/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A prefix, or a topic with unconsumed messages, needs confirmation. A failure for one topic does not stop the others.
+/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A
+/// prefix, or a topic with unconsumed messages, needs confirmation. A failure for one topic does
+/// not stop the others.
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let names = match &args.prefix {
@@ -59,7 +62,8 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     Failure::combine(failures)
 }
 
-/// Returns a warning for each of the topics `names` whose deletion affects dead letters: it has open ones, or it is the ledger topic that records which were redriven or discarded.
+/// Returns a warning for each of the topics `names` whose deletion affects dead letters: it has
+/// open ones, or it is the ledger topic that records which were redriven or discarded.
 async fn dead_letter_losses(connection: &ConnectionArgs, names: &[String]) -> Vec<String> {
     let open_counts =
         backlogs::try_fetch_view::<BTreeMap<String, i64>>(connection, InsightRequest::OpenLetters)
@@ -77,7 +81,8 @@ async fn dead_letter_losses(connection: &ConnectionArgs, names: &[String]) -> Ve
     names.iter().filter_map(loss).collect()
 }
 
-/// Returns the names of the topics that begin with `prefix`, without internal ones. Fails if there is none.
+/// Returns the names of the topics that begin with `prefix`, without internal ones. Fails if there
+/// is none.
 async fn topics_with_prefix(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, Failure> {
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
@@ -89,7 +94,8 @@ async fn topics_with_prefix(cluster: &Cluster, prefix: &str) -> Result<Vec<Strin
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
 
-/// Prints the topics that would be deleted, for `--dry-run`, and the AMQP queues among `backlogs` that would go with them. Fails if a topic does not exist.
+/// Prints the topics that would be deleted, for `--dry-run`, and the AMQP queues among `backlogs`
+/// that would go with them. Fails if a topic does not exist.
 async fn print_dry_run(
     cluster: &Cluster,
     names: &[String],

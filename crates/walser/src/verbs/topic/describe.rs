@@ -77,7 +77,8 @@ impl PartitionState {
     }
 }
 
-/// Collects a topic's settings, its consumers, and the state and offsets of each partition, with the reason for each that is not online.
+/// Collects a topic's settings, its consumers, and the state and offsets of each partition, with
+/// the reason for each that is not online.
 async fn describe_topic(
     connection: &crate::cli::connection::ConnectionArgs,
     cluster: &Cluster,
@@ -193,7 +194,8 @@ async fn describe_topic(
     })
 }
 
-/// Returns a note, with its partition index, for each replica whose node has left the cluster. Such a replica stays listed until another node can take its place.
+/// Returns a note, with its partition index, for each replica whose node has left the cluster. Such
+/// a replica stays listed until another node can take its place.
 async fn notes_on_removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
     // A replica on a removed node is not in sync, so a full ISR saves the request.
     if topic
@@ -233,7 +235,8 @@ fn is_leader_moving(result: &Result<Option<i64>, ClientError>) -> bool {
     )
 }
 
-/// Looks up the offset `spec` in each partition of `topic`, without retries. Returns the offset or the error of each.
+/// Looks up the offset `spec` in each partition of `topic`, without retries. Returns the offset or
+/// the error of each.
 async fn try_list_offsets(
     admin: &Admin,
     topic: &Topic,
@@ -255,7 +258,8 @@ async fn try_list_offsets(
         .collect()
 }
 
-/// Explains why a partition is not online. Names the failed log directory among `dirs` if there is one, and otherwise quotes the broker's `offset_error`.
+/// Explains why a partition is not online. Names the failed log directory among `dirs` if there is
+/// one, and otherwise quotes the broker's `offset_error`.
 fn explain_not_online(
     topic: &Topic,
     partition: &Partition,
@@ -340,7 +344,8 @@ impl TopicDescription {
         document
     }
 
-    /// Formats the description for `walser topic describe`: the topic's properties and consumers, the table of partitions, and their problems.
+    /// Formats the description for `walser topic describe`: the topic's properties and consumers,
+    /// the table of partitions, and their problems.
     fn to_text(&self) -> String {
         let mut text = format!("topic       {}\n", self.topic.name);
         if let Some(id) = self.topic.id {

@@ -1,4 +1,5 @@
-//! `walser topic trim`: deletes the oldest records, and only those that the user has seen in the plan.
+//! `walser topic trim`: deletes the oldest records, and only those that the user has seen in the
+//! plan.
 
 use client::{Admin, ClientError, ConfigResource, Isolation};
 use serde_json::json;
@@ -13,7 +14,8 @@ use crate::verbs::ranges::{self, OffsetRanges};
 use crate::verbs::topics::require_topic;
 use crate::verbs::{confirm_change, connect};
 
-/// Deletes a topic's records before an offset or a time, or all of them. Works out the offset ranges and asks for confirmation first, and deletes only those.
+/// Deletes a topic's records before an offset or a time, or all of them. Works out the offset
+/// ranges and asks for confirmation first, and deletes only those.
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let topic = require_topic(&cluster, &args.name).await?;
@@ -145,7 +147,8 @@ fn plan_rows(plan: &OffsetRanges) -> Rows {
     rows
 }
 
-/// Converts the error of a trim, and adds the possible causes of a policy violation. Compaction is one of them only if the topic's `cleanup_policy` could not be read and checked before.
+/// Converts the error of a trim, and adds the possible causes of a policy violation. Compaction is
+/// one of them only if the topic's `cleanup_policy` could not be read and checked before.
 fn explain_trim_error(error: ClientError, cleanup_policy: Option<&str>) -> Failure {
     let is_policy_violation = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);

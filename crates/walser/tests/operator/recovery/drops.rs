@@ -1,4 +1,5 @@
-//! The broker's retention takes no waiting message from a queue, and whatever else takes one is counted with its reason.
+//! The broker's retention takes no waiting message from a queue, and whatever else takes one is
+//! counted with its reason.
 
 use super::readers::{Sharer, Stomp, cluster, metric, start};
 use crate::operator::fleet::{Fleet, until};
@@ -101,7 +102,8 @@ fn compaction_counts_what_it_takes() {
 
 #[test]
 fn a_deleted_topic_counts_its_delayed_records() {
-    // The count is exact only while the log is open, and `QUICK` would close it after 400 ms without use.
+    // The count is exact only while the log is open, and `QUICK` would close it after 400 ms
+    // without use.
     let fleet = cluster(1, &[]);
     fleet.out(
         1,

@@ -1,4 +1,5 @@
-//! A recovery gives up the past. Whatever keeps a position or a fencing number still gets what is acknowledged afterwards.
+//! A recovery gives up the past. Whatever keeps a position or a fencing number still gets what is
+//! acknowledged afterwards.
 
 use std::io::BufRead;
 
@@ -159,7 +160,8 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     follows(&fleet, node, "t", &undated, 20..25);
 }
 
-/// Runs `lost` on a single node, and takes what it wrote from the relaxed topic `t`, as a loss of power does.
+/// Runs `lost` on a single node, and takes what it wrote from the relaxed topic `t`, as a loss of
+/// power does.
 fn lose_power(fleet: &mut Fleet, lost: impl FnOnce(&Fleet)) {
     let segment = fleet.folder(1).join("t-0/00000000000000000000.log");
     let kept = disk().read(&segment, 1 << 20).unwrap();
@@ -247,7 +249,8 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     follows(&fleet, 1, "t", "0:1", 100..102);
     assert!(search(&format!("&cursor={topic_id}/0:4")).contains("the topic was recreated"));
 
-    // Once the new topic has grown past the position, only an id that names its topic tells them apart.
+    // Once the new topic has grown past the position, only an id that names its topic tells them
+    // apart.
     fleet.write(1, "t", 102..110);
     let named = follows(&fleet, 1, "t", &named, 100..107);
     follows(&fleet, 1, "t", &named, 107..110);

@@ -1,4 +1,5 @@
-//! Small readers for each way that keeps a position: a queue over STOMP, a share group, and a stream over HTTP.
+//! Small readers for each way that keeps a position: a queue over STOMP, a share group, and a
+//! stream over HTTP.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

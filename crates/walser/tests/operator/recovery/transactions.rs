@@ -326,7 +326,8 @@ fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
     until("a new marker", || fleet.partition(only, "t")["end"] == 3);
 }
 
-/// A client before transaction version 2: it keeps its epoch, and stamps its records with the times of their events.
+/// A client before transaction version 2: it keeps its epoch, and stamps its records with the times
+/// of their events.
 struct OldClient {
     producer: (ProducerId, ProducerEpoch),
     sequence: i32,
@@ -372,8 +373,9 @@ fn back_up_and_go_on(fleet: &mut Fleet, node: i32) {
     fleet.until_whole(node, 3);
 }
 
-/// An old client aborts one record and commits another. The marker of the commit is still missing when the partition goes back
-/// to a backup, which ends with one of the two records. Returns what a reader of committed records gets then.
+/// An old client aborts one record and commits another. The marker of the commit is still missing
+/// when the partition goes back to a backup, which ends with one of the two records. Returns what a
+/// reader of committed records gets then.
 fn committed_after_a_backup_with(kept: &str) -> String {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");

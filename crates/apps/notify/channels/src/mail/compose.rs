@@ -19,7 +19,8 @@ pub(super) struct MailSettings {
 }
 
 impl MailSettings {
-    /// Reads the sender and the base URLs of links from a mail channel's settings. An error is a text for the operator.
+    /// Reads the sender and the base URLs of links from a mail channel's settings. An error is a
+    /// text for the operator.
     pub(super) fn from_table(table: &ChannelTable<'_>) -> Result<MailSettings, String> {
         const SENDER: &str = "the sender, as in \"School <no-reply@school.example>\"";
         let from = Some(table.required_string("from", SENDER)?)
@@ -42,7 +43,8 @@ impl MailSettings {
         })
     }
 
-    /// Composes the mail for a notice, with a one-click unsubscribe link. Returns the recipient and the mail's bytes, which are the same in every attempt.
+    /// Composes the mail for a notice, with a one-click unsubscribe link. Returns the recipient and
+    /// the mail's bytes, which are the same in every attempt.
     pub(super) fn compose(&self, notice: &Notice) -> Result<(Address, Vec<u8>), String> {
         let to = parse_address(
             notice
@@ -90,7 +92,8 @@ impl MailSettings {
         Ok((to, mail.map_err(build_error)?.formatted()))
     }
 
-    /// The URL of the notice's page. `None` if it has no page, or only a path while `page_url` is not set.
+    /// The URL of the notice's page. `None` if it has no page, or only a path while `page_url` is
+    /// not set.
     fn page_link(&self, notice: &Notice) -> Option<String> {
         match notice.page.as_deref()? {
             url if is_url(url) => Some(url.to_owned()),

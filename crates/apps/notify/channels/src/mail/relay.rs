@@ -1,8 +1,8 @@
 //! Opens a session with the relay: connection, TLS and login.
 //!
-//! lettre speaks SMTP, and `security` does the TLS. For STARTTLS the relay takes its stream back from lettre, and
-//! begins a second session on the encrypted stream. That also discards all that arrived before the handshake, as
-//! RFC 3207 demands.
+//! lettre speaks SMTP, and `security` does the TLS. For STARTTLS the relay takes its stream back
+//! from lettre, and begins a second session on the encrypted stream. That also discards all that
+//! arrived before the handshake, as RFC 3207 demands.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -43,7 +43,8 @@ pub(super) enum Tls {
 }
 
 impl Relay {
-    /// Reads the SMTP relay's address, TLS mode and credentials from a channel's table. Only a relay on loopback goes without TLS by default.
+    /// Reads the SMTP relay's address, TLS mode and credentials from a channel's table. Only a
+    /// relay on loopback goes without TLS by default.
     pub(super) fn from_table(table: &ChannelTable<'_>) -> Result<Relay, String> {
         let url = table.url(
             "url",
@@ -97,7 +98,8 @@ impl Relay {
             .map_or("", |(_, password)| password)
     }
 
-    /// Opens an SMTP session with the relay, with TLS and authentication as configured. The client calls itself `domain` in EHLO.
+    /// Opens an SMTP session with the relay, with TLS and authentication as configured. The client
+    /// calls itself `domain` in EHLO.
     pub(super) async fn connect(&self, domain: &str) -> Result<AsyncSmtpConnection, String> {
         let name = ClientId::Domain(domain.to_owned());
         let env = if self.tls == Tls::Implicit {
@@ -150,11 +152,12 @@ impl Relay {
 /// A stream that lettre uses until its owner takes it out.
 type SharedStream = Arc<Mutex<Option<Stream>>>;
 
-/// Starts an SMTP session on `stream`: reads the server's greeting, and says EHLO with `name`. Also returns a handle through which
-/// the caller can take the stream back for STARTTLS.
+/// Starts an SMTP session on `stream`: reads the server's greeting, and says EHLO with `name`. Also
+/// returns a handle through which the caller can take the stream back for STARTTLS.
 ///
-/// `injected_greeting` is read as if the server had sent it first. It is empty on a new connection. After STARTTLS, it replaces the
-/// greeting that the SMTP library waits for, but that a server does not repeat.
+/// `injected_greeting` is read as if the server had sent it first. It is empty on a new connection.
+/// After STARTTLS, it replaces the greeting that the SMTP library waits for, but that a server does
+/// not repeat.
 async fn start_session(
     stream: Stream,
     injected_greeting: &'static [u8],
@@ -198,7 +201,8 @@ impl AsyncTokioStream for Transport {
 }
 
 impl AsyncRead for Transport {
-    /// Reads from the SMTP connection. First comes the made-up greeting that the SMTP library expects after STARTTLS, if there is one.
+    /// Reads from the SMTP connection. First comes the made-up greeting that the SMTP library
+    /// expects after STARTTLS, if there is one.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

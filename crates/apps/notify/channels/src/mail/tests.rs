@@ -14,7 +14,8 @@ use crate::mock::{self, CLOSE, HANG, Io, notice, test_env};
 const KEYS: &str = "kind = 'mail'\nfrom = 'School <no-reply@school.example>'\nuser = 'u'\npassword = 'hunter2'\n\
     public_url = 'https://school.example/'\npage_url = 'https://www.school.example'\ntimeout = '2s'\n";
 
-/// Makes an attempt at a relay that answers the command `odd.0` with `odd.1`. Returns what the relay has read too.
+/// Makes an attempt at a relay that answers the command `odd.0` with `odd.1`. Returns what the
+/// relay has read too.
 async fn submit(
     notice: &Notice,
     tls: Tls,

@@ -1,4 +1,5 @@
-//! Random requests, with leaders that die at any batch. The client repeats the request that got no answer.
+//! Random requests, with leaders that die at any batch. The client repeats the request that got no
+//! answer.
 
 use std::collections::BTreeSet;
 

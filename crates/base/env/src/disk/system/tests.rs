@@ -43,8 +43,8 @@ fn unaligned_direct_writes_fall_back_to_the_page_cache() {
     assert!((&disk as &dyn Disk).read(&path, 1 << 20).unwrap() == expected);
 }
 
-/// A commit of the journal and the zeros ahead of it are written to one file at the same time, and both may be the
-/// first to be refused.
+/// A commit of the journal and the zeros ahead of it are written to one file at the same time, and
+/// both may be the first to be refused.
 #[test]
 fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
     const WRITERS: usize = 4;

@@ -79,7 +79,8 @@ impl FileContent {
         self.uncached_pages = (0..self.current.len().div_ceil(PAGE_BYTES)).collect();
     }
 
-    /// The number of bytes in the simulated page cache from `position` on, up to the first missing page, and at most `len`.
+    /// The number of bytes in the simulated page cache from `position` on, up to the first missing
+    /// page, and at most `len`.
     pub fn cached_len(&self, position: u64, len: usize) -> usize {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let first_uncached = self.uncached_pages.range(position / PAGE_BYTES..).next();
@@ -134,12 +135,14 @@ impl FileContent {
         }
     }
 
-    /// Handles a failed sync of the first `change_count` changes: readers still see them, but they never become durable.
+    /// Handles a failed sync of the first `change_count` changes: readers still see them, but they
+    /// never become durable.
     pub fn forget_unsynced(&mut self, change_count: u64) {
         self.take_unsynced(change_count);
     }
 
-    /// Simulates a power loss for this file. Without `rng`, all unsynced changes are lost. With it, each one is kept, torn or lost at random.
+    /// Simulates a power loss for this file. Without `rng`, all unsynced changes are lost. With it,
+    /// each one is kept, torn or lost at random.
     pub fn crash(&mut self, rng: Option<&mut CrashRandom>) {
         let unsynced = self.take_unsynced(u64::MAX);
         self.allocated = 0;
@@ -161,7 +164,8 @@ impl FileContent {
         self.current.clone_from(&self.durable);
     }
 
-    /// Simulates a torn write: each sector of it becomes durable or not at random. The file may have grown even if the last sector is lost.
+    /// Simulates a torn write: each sector of it becomes durable or not at random. The file may
+    /// have grown even if the last sector is lost.
     fn apply_torn_write(&mut self, position: usize, bytes: &[u8], rng: &mut CrashRandom) {
         let end = position + bytes.len();
         if rng.next_bool() && self.durable.len() < end {
@@ -181,7 +185,8 @@ impl FileContent {
         }
     }
 
-    /// Simulates disk corruption: flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
+    /// Simulates disk corruption: flips one bit in both the current and the durable content.
+    /// Returns false if `position` is beyond the end.
     pub fn flip_bit(&mut self, position: u64, bit: u32) -> bool {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let Some(byte) = self.current.get_mut(position) else {

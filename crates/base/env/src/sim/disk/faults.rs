@@ -1,6 +1,7 @@
 //! The faults that a test has injected into a simulated disk.
 //!
-//! Faults occur once, are reported to the caller, and are dropped by a crash. Skipped syncs are not reported and persist: they simulate a program that forgot to sync.
+//! Faults occur once, are reported to the caller, and are dropped by a crash. Skipped syncs are not
+//! reported and persist: they simulate a program that forgot to sync.
 
 use std::path::{Path, PathBuf};
 
@@ -47,7 +48,8 @@ pub(super) struct InjectedFaults {
     pub delivered: u64,
 }
 
-/// Counts one operation toward an injected fault. Returns true, and clears the countdown, if this operation has to fail.
+/// Counts one operation toward an injected fault. Returns true, and clears the countdown, if this
+/// operation has to fail.
 fn count_down(countdown: &mut Option<u64>) -> bool {
     match countdown {
         Some(0 | 1) => {

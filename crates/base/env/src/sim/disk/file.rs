@@ -28,7 +28,8 @@ pub(super) struct SimFile {
 }
 
 impl SimFile {
-    /// Runs `action` on the locked state of the simulated disk. Fails if the file was opened before the last simulated crash.
+    /// Runs `action` on the locked state of the simulated disk. Fails if the file was opened before
+    /// the last simulated crash.
     fn with_state<T>(&self, action: impl FnOnce(&mut DiskState) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -63,7 +64,8 @@ impl File for SimFile {
         self.with_state(|state| Ok(state.content(self.inode)?.len() as u64))
     }
 
-    /// Reads from the simulated file. A test can shorten the read. If it misses the simulated page cache, a test can also delay it or fail it.
+    /// Reads from the simulated file. A test can shorten the read. If it misses the simulated page
+    /// cache, a test can also delay it or fail it.
     fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         // A file opened for direct I/O is meant only for writing.
         if self.mode == OpenMode::Direct {
@@ -89,7 +91,8 @@ impl File for SimFile {
         })
     }
 
-    /// Reads only what is in the simulated page cache. Fails with `WouldBlock` if the first byte is not there.
+    /// Reads only what is in the simulated page cache. Fails with `WouldBlock` if the first byte is
+    /// not there.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         self.with_state(|state| {
             let read_max = state.faults.read_bytes_max.unwrap_or(usize::MAX);
@@ -107,7 +110,8 @@ impl File for SimFile {
 
     fn prefetch(&self, _position: u64, _len: u64) {}
 
-    /// Writes to the simulated file. If a test has injected a fault, or the disk is full, only the first half is written and the call fails.
+    /// Writes to the simulated file. If a test has injected a fault, or the disk is full, only the
+    /// first half is written and the call fails.
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.check_writable()?;
         self.check_alignment(parts, position)?;
@@ -136,7 +140,8 @@ impl File for SimFile {
         })
     }
 
-    /// Makes the writes from before this call durable. A test can delay the sync, fail it, or make it report success without any effect.
+    /// Makes the writes from before this call durable. A test can delay the sync, fail it, or make
+    /// it report success without any effect.
     fn sync_data(&self) -> io::Result<()> {
         let change_count =
             self.with_state(|state| Ok(state.content(self.inode)?.change_count()))?;

@@ -1,4 +1,5 @@
-//! The methods with which tests inject faults, and ways in which a healthy disk can be difficult: slow, small, or returning short reads.
+//! The methods with which tests inject faults, and ways in which a healthy disk can be difficult:
+//! slow, small, or returning short reads.
 
 use std::path::Path;
 
@@ -98,7 +99,8 @@ impl SimDisk {
         self.state.lock().faults.reads_fail = on;
     }
 
-    /// Limits the files that may be kept open for a long time to `max`. As with the real disk, some more may be open briefly. Beyond that, opening a file fails with the kernel's error.
+    /// Limits the files that may be kept open for a long time to `max`. As with the real disk, some
+    /// more may be open briefly. Beyond that, opening a file fails with the kernel's error.
     pub fn limit_open_files(&self, max: usize) {
         self.state.lock().faults.open_files_max = Some(max);
     }

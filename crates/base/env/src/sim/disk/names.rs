@@ -52,7 +52,8 @@ impl NameChange {
         }
     }
 
-    /// Updates the paths of this creation, removal or rename after their directory `from` was renamed to `to`.
+    /// Updates the paths of this creation, removal or rename after their directory `from` was
+    /// renamed to `to`.
     fn rebase_paths(&mut self, from: &Path, to: &Path) {
         let rebase = |path: &mut PathBuf| {
             if let Ok(relative) = path.strip_prefix(from) {
@@ -125,7 +126,8 @@ fn take_tree(table: &mut PathTable, path: &Path) -> PathTable {
         .collect()
 }
 
-/// Applies a creation, removal or rename to a table of paths. A rename moves everything below its source, and replaces whatever is at its target.
+/// Applies a creation, removal or rename to a table of paths. A rename moves everything below its
+/// source, and replaces whatever is at its target.
 fn apply_change(table: &mut PathTable, change: &NameChange) {
     match change {
         NameChange::Create(path, entry) => {
@@ -136,7 +138,8 @@ fn apply_change(table: &mut PathTable, change: &NameChange) {
         }
         NameChange::Rename(from, to) => {
             let moved = take_tree(table, from);
-            // After a simulated crash, the source may never have become durable. The target then stays.
+            // After a simulated crash, the source may never have become durable. The target then
+            // stays.
             if !moved.is_empty() {
                 take_tree(table, to);
             }
@@ -183,7 +186,8 @@ impl Namespace {
             .map_or(Ok(()), |parent| self.check_dir(parent))
     }
 
-    /// Applies a creation, removal or rename to the current names, and remembers it as not yet synced.
+    /// Applies a creation, removal or rename to the current names, and remembers it as not yet
+    /// synced.
     pub fn apply(&mut self, name_change: NameChange) {
         apply_change(&mut self.current, &name_change);
         // Unsynced changes inside a directory are moved or deleted with it.
@@ -247,7 +251,8 @@ impl Namespace {
             .collect()
     }
 
-    /// Simulates a power loss for the directory entries. Without `rng`, all unsynced creations, removals and renames are lost. With it, each one is kept or lost at random.
+    /// Simulates a power loss for the directory entries. Without `rng`, all unsynced creations,
+    /// removals and renames are lost. With it, each one is kept or lost at random.
     pub fn crash(&mut self, rng: Option<&mut CrashRandom>) {
         let unsynced = std::mem::take(&mut self.unsynced);
         if let Some(rng) = rng {

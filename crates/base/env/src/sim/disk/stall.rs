@@ -33,7 +33,9 @@ impl std::fmt::Debug for Stall {
 }
 
 impl Stall {
-    /// Called inside an operation of the simulated disk on `path`. Blocks for as long as a test holds such operations back. Then runs the test's callback, if this is the call that it was planned for.
+    /// Called inside an operation of the simulated disk on `path`. Blocks for as long as a test
+    /// holds such operations back. Then runs the test's callback, if this is the call that it was
+    /// planned for.
     pub fn wait(&self, path: &Path) {
         let mut state = self.state.lock();
         while state.is_blocked {

@@ -41,7 +41,9 @@ pub(super) fn io_error() -> io::Error {
 }
 
 impl DiskState {
-    /// Counts a write, sync or directory change of the simulated disk, and returns its outcome under the faults that a test has injected. Fails if the simulated machine has already stopped.
+    /// Counts a write, sync or directory change of the simulated disk, and returns its outcome
+    /// under the faults that a test has injected. Fails if the simulated machine has already
+    /// stopped.
     pub fn begin_change(&mut self) -> io::Result<ChangeOutcome> {
         self.change_count += 1;
         // Simulate another program that takes all free space.
@@ -87,7 +89,9 @@ impl DiskState {
         }
     }
 
-    /// Counts a sync of the simulated disk, and returns its outcome under the faults that a test has injected. If the machine stops during it, the simulated crash decides what becomes durable.
+    /// Counts a sync of the simulated disk, and returns its outcome under the faults that a test
+    /// has injected. If the machine stops during it, the simulated crash decides what becomes
+    /// durable.
     pub fn begin_sync(&mut self, path: &Path) -> io::Result<ChangeOutcome> {
         match self.begin_change()? {
             ChangeOutcome::Stops => Err(io_error()),
@@ -107,7 +111,8 @@ impl DiskState {
         files.map(|(_, file)| file.used_bytes() as u64).sum()
     }
 
-    /// Whether the simulated disk has enough free space for a file to grow to `end` bytes. It always has, unless a test has limited its capacity.
+    /// Whether the simulated disk has enough free space for a file to grow to `end` bytes. It
+    /// always has, unless a test has limited its capacity.
     pub fn has_space_for(&mut self, inode: Inode, end: u64) -> io::Result<bool> {
         if self.faults.capacity_bytes.is_none() {
             return Ok(true);
@@ -136,7 +141,8 @@ impl DiskState {
         }
     }
 
-    /// Creates an empty file on the simulated disk and returns its inode. Fails if the parent is missing, an injected fault is due or the disk is full.
+    /// Creates an empty file on the simulated disk and returns its inode. Fails if the parent is
+    /// missing, an injected fault is due or the disk is full.
     pub fn create_file(&mut self, path: &Path) -> io::Result<Inode> {
         self.namespace.check_parent(path)?;
         self.begin_atomic_change_at(path)?;

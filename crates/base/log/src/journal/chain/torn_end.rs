@@ -1,4 +1,5 @@
-//! Finds the entries at the end of the journal that are not intact, and saves a copy of their bytes.
+//! Finds the entries at the end of the journal that are not intact, and saves a copy of their
+//! bytes.
 
 use std::path::Path;
 
@@ -12,7 +13,9 @@ use crate::journal::ring;
 use crate::{names, torn};
 
 impl EntryChain {
-    /// Saves a copy of the broken entry at which the write-ahead journal ends, if there is one, and of whatever follows it in its file. It counts as a torn write but may be damage, so an operator can still recover records that were only there.
+    /// Saves a copy of the broken entry at which the write-ahead journal ends, if there is one, and
+    /// of whatever follows it in its file. It counts as a torn write but may be damage, so an
+    /// operator can still recover records that were only there.
     pub fn save_torn_tail(
         &self,
         disk: &dyn Disk,
@@ -50,7 +53,8 @@ impl JournalFile {
             .then_some(header_bytes))
     }
 
-    /// Whether the remains of the journal entry `sequence` are at `position`, and not zeros or older entries.
+    /// Whether the remains of the journal entry `sequence` are at `position`, and not zeros or
+    /// older entries.
     fn has_torn_entry(
         &self,
         position: u64,
@@ -70,7 +74,8 @@ impl JournalFile {
         Ok(is_header && self.read_entry(position, directory_id, |_| true)?.is_none())
     }
 
-    /// Copies the torn end of this journal file to a `.torn` file beside it, from `position` on, where the entry `sequence` begins.
+    /// Copies the torn end of this journal file to a `.torn` file beside it, from `position` on,
+    /// where the entry `sequence` begins.
     fn save_copy_from(
         &self,
         disk: &dyn Disk,
@@ -95,7 +100,9 @@ impl JournalFile {
         Ok(())
     }
 
-    /// The position after the last journal entry from `position` on whose sequence number is at least `sequence`. The file is reused, so older entries may follow. They stay out of a copy of the torn end, because their records may have been deleted since.
+    /// The position after the last journal entry from `position` on whose sequence number is at
+    /// least `sequence`. The file is reused, so older entries may follow. They stay out of a copy
+    /// of the torn end, because their records may have been deleted since.
     fn torn_tail_end(&self, position: u64, sequence: u64) -> Result<u64, LogError> {
         let mut end_position = position + ALIGNMENT;
         let mut page_position = position;

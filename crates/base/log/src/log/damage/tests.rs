@@ -744,7 +744,8 @@ fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
     bench.copy(0, 0, &["0"]).unwrap();
     bench.dir.checkpoint().unwrap();
 
-    // Three more batches reach the segment without the journal. Only the first one is marked as durable.
+    // Three more batches reach the segment without the journal. Only the first one is marked as
+    // durable.
     let later = [1, 5, 6]
         .map(|base| bench.copied(base, 0, &[&base.to_string()]))
         .concat();

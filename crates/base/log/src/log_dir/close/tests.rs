@@ -97,7 +97,8 @@ fn the_locks_of_many_logs_are_taken_in_the_order_of_their_keys() {
     assert!(order.is_sorted(), "{order:?}");
 }
 
-/// A thread that waits for an idle log serves nobody else. If the disk hangs, the node would go silent.
+/// A thread that waits for an idle log serves nobody else. If the disk hangs, the node would go
+/// silent.
 #[test]
 fn an_idle_log_takes_appends_until_it_is_synced() {
     for count in [1, INDIVIDUAL_SYNCS_MAX + 1] {

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Makes one of `holders` the owner of each item, where `owners[i]` is the owner of item `i`. Afterwards no owner's load exceeds
-/// that of another holder by two or more. Returns whether any owner has changed.
+/// Makes one of `holders` the owner of each item, where `owners[i]` is the owner of item `i`.
+/// Afterwards no owner's load exceeds that of another holder by two or more. Returns whether any
+/// owner has changed.
 ///
-/// `loads` counts the items of each holder, and may include other work. Among holders with the same load,
-/// the earlier one gets an item first.
+/// `loads` counts the items of each holder, and may include other work. Among holders with the same
+/// load, the earlier one gets an item first.
 pub(super) fn balance(
     holders: &[usize],
     owners: &mut [Option<usize>],
@@ -20,8 +21,9 @@ pub(super) fn balance(
         }
     }
 
-    // Compute each holder's quota. Starting from the loads of their other work, the holder with the lowest load takes the next
-    // item. In a tie, a holder that can keep an item that it already owns wins.
+    // Compute each holder's quota. Starting from the loads of their other work, the holder with the
+    // lowest load takes the next item. In a tie, a holder that can keep an item that it already
+    // owns wins.
     let owned = |holder_index: usize| {
         items_by_owner
             .get(&holders[holder_index])

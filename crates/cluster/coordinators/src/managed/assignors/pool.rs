@@ -1,4 +1,5 @@
-//! What all assignors share: the units to hand out, their previous holders, and the loads of members.
+//! What all assignors share: the units to hand out, their previous holders, and the loads of
+//! members.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ impl TopicPool {
             .collect()
     }
 
-    /// The indexes of this pool's subscribers that had `unit` (a partition or task) in their previous target assignment.
+    /// The indexes of this pool's subscribers that had `unit` (a partition or task) in their
+    /// previous target assignment.
     pub(super) fn previous_holders(
         &self,
         unit: &AssignmentUnit,
@@ -47,7 +49,8 @@ impl TopicPool {
 /// The indexes of the members that have each unit in their previous target.
 pub(super) type PreviousTargets<'a> = BTreeMap<&'a AssignmentUnit, Vec<usize>>;
 
-/// Maps each partition or task to the indexes of the `members` that have it in their target assignment so far.
+/// Maps each partition or task to the indexes of the `members` that have it in their target
+/// assignment so far.
 pub(super) fn index_previous_targets<'a>(members: &[&'a ManagedMember]) -> PreviousTargets<'a> {
     let mut previous = PreviousTargets::new();
     for (member_index, member) in members.iter().enumerate() {
@@ -63,7 +66,8 @@ pub(super) fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
     owners.iter().flatten().for_each(|&owner| loads[owner] += 1);
 }
 
-/// Adds each unit (a partition or task) to the target assignment of its owner, which is an index into `targets`.
+/// Adds each unit (a partition or task) to the target assignment of its owner, which is an index
+/// into `targets`.
 pub(super) fn add_to_targets(
     targets: &mut [AssignmentUnits],
     units: &[AssignmentUnit],

@@ -29,7 +29,9 @@ struct StickyAssignment<'a> {
     targets: Vec<AssignmentUnits>,
 }
 
-/// The `sticky` assignor of streams groups. It balances the stateful tasks, then the stateless ones, then the standby copies, and prefers members that have a task's state. Returns the assignment of each of `members`.
+/// The `sticky` assignor of streams groups. It balances the stateful tasks, then the stateless
+/// ones, then the standby copies, and prefers members that have a task's state. Returns the
+/// assignment of each of `members`.
 pub(in crate::managed) fn assign_sticky(
     members: &[&ManagedMember],
     tasks: &Tasks,
@@ -68,7 +70,9 @@ impl<'a> StickyAssignment<'a> {
         &self.members[member_index].profile.process.id
     }
 
-    /// The indexes of the members that have local state of a task, the best candidate first: those that had it as a standby, its previous owner, and then those that report changelog offsets for it.
+    /// The indexes of the members that have local state of a task, the best candidate first: those
+    /// that had it as a standby, its previous owner, and then those that report changelog offsets
+    /// for it.
     fn members_with_state(&self, task: &AssignmentUnit) -> Vec<usize> {
         let roles = [task.in_role(UnitSource::Standby), Some(task.clone())];
         let previous_holders = roles
@@ -89,7 +93,9 @@ impl<'a> StickyAssignment<'a> {
             .collect()
     }
 
-    /// Assigns the active tasks of `subtopologies`, each given with its number of tasks. A task stays with its previous owner unless that member is overloaded, and otherwise prefers a member or process that has its state. Returns each task with its owner's index.
+    /// Assigns the active tasks of `subtopologies`, each given with its number of tasks. A task
+    /// stays with its previous owner unless that member is overloaded, and otherwise prefers a
+    /// member or process that has its state. Returns each task with its owner's index.
     fn assign_active_tasks(
         &mut self,
         subtopologies: &[(UnitSource, i32)],
@@ -125,7 +131,8 @@ impl<'a> StickyAssignment<'a> {
             }
         }
 
-        // Order the members by their thread number within their process, so that a few tasks do not all end up in one process.
+        // Order the members by their thread number within their process, so that a few tasks do not
+        // all end up in one process.
         let threads = self
             .members_by_process
             .values()
@@ -148,7 +155,9 @@ impl<'a> StickyAssignment<'a> {
         (self.loads.iter().sum::<usize>() + added_tasks).div_ceil(self.members.len().max(1))
     }
 
-    /// Assigns the standby copies of stateful tasks, each given with the index of its active owner. A copy prefers a member that has the task's state, and then the member with the lowest load. No process gets two copies of a task.
+    /// Assigns the standby copies of stateful tasks, each given with the index of its active owner.
+    /// A copy prefers a member that has the task's state, and then the member with the lowest load.
+    /// No process gets two copies of a task.
     fn assign_standby_tasks(
         &mut self,
         mut tasks: Vec<(AssignmentUnit, usize)>,
@@ -158,7 +167,8 @@ impl<'a> StickyAssignment<'a> {
             .standby_replicas
             .min(self.members_by_process.len().saturating_sub(1));
         let quota = self.fair_load_max(tasks.len() * copies);
-        // The members (threads) of each process by load, and the least loaded member of each process.
+        // The members (threads) of each process by load, and the least loaded member of each
+        // process.
         let by_load = |member_indexes: &[usize]| {
             member_indexes
                 .iter()
@@ -175,7 +185,8 @@ impl<'a> StickyAssignment<'a> {
             .filter_map(|process_threads| process_threads.first().copied())
             .collect();
 
-        // Place first the copies that can stay where their state is, before other copies fill those members.
+        // Place first the copies that can stay where their state is, before other copies fill those
+        // members.
         tasks.sort_by_cached_key(|(task, owner)| {
             self.members_with_state(task)
                 .iter()

@@ -1,5 +1,5 @@
-//! Compares the records with those of Kafka. `kafka_records.txt` has a key and a value in each line, as the
-//! classes in `kafka-group-coordinator` 4.4.0 encode them.
+//! Compares the records with those of Kafka. `kafka_records.txt` has a key and a value in each
+//! line, as the classes in `kafka-group-coordinator` 4.4.0 encode them.
 
 use crate::CoordinatorRecord;
 use crate::managed::group::ManagedGroup;

@@ -1,4 +1,5 @@
-//! Operations for a driver that decides by itself which consumer gets a record, and which record is discarded.
+//! Operations for a driver that decides by itself which consumer gets a record, and which record is
+//! discarded.
 //!
 //! Locks never expire here, and there is no limit on the number of deliveries.
 
@@ -14,7 +15,9 @@ use super::super::terms::ConsumerId;
 use super::{SharePartition, is_acquired_by};
 
 impl SharePartition {
-    /// The first record at or after `from` that no consumer has acquired and that is not done, with its delivery count. If no in-flight record is available, it is one that was never delivered, which the log may not have yet.
+    /// The first record at or after `from` that no consumer has acquired and that is not done, with
+    /// its delivery count. If no in-flight record is available, it is one that was never delivered,
+    /// which the log may not have yet.
     #[must_use]
     pub fn first_available(&self, from: Offset) -> (Offset, i16) {
         let ready = self.in_flight.available_from(from).next();
@@ -23,14 +26,16 @@ impl SharePartition {
         })
     }
 
-    /// Whether the record at `offset` can become in-flight without exceeding the limit on in-flight records.
+    /// Whether the record at `offset` can become in-flight without exceeding the limit on in-flight
+    /// records.
     #[must_use]
     pub fn can_track(&self, offset: Offset) -> bool {
         offset < self.end_offset
             || offset - self.end_offset < DIRECT_RECORDS_MAX - self.in_flight.count()
     }
 
-    /// Starts to track all records below `end` that were never delivered, as available ones. Returns false, and changes nothing, if that would exceed the limit on in-flight records.
+    /// Starts to track all records below `end` that were never delivered, as available ones.
+    /// Returns false, and changes nothing, if that would exceed the limit on in-flight records.
     pub fn track_until(&mut self, end: Offset) -> bool {
         let is_within_limit = self.can_track(end - 1);
         if is_within_limit && end > self.end_offset {
@@ -44,7 +49,9 @@ impl SharePartition {
         is_within_limit
     }
 
-    /// Acquires the record at `offset` for the consumer `holder` with a lock that never expires, and counts the delivery. Returns false if the record is not available, or would exceed the limit on in-flight records.
+    /// Acquires the record at `offset` for the consumer `holder` with a lock that never expires,
+    /// and counts the delivery. Returns false if the record is not available, or would exceed the
+    /// limit on in-flight records.
     pub fn acquire_record(&mut self, offset: Offset, holder: &ConsumerId) -> bool {
         let offsets = offset..offset.next();
         let (first_available, deliveries) = self.first_available(offset);
@@ -81,7 +88,8 @@ impl SharePartition {
             .is_some_and(|range| range.offsets.start <= offset && is_acquired_by(holder, range))
     }
 
-    /// Marks records as done, even if another consumer has acquired them. Does nothing if they are beyond the limit on in-flight records.
+    /// Marks records as done, even if another consumer has acquired them. Does nothing if they are
+    /// beyond the limit on in-flight records.
     pub fn mark_done(&mut self, offsets: Range<Offset>) {
         if !self.track_until(offsets.end) {
             return;
@@ -91,8 +99,9 @@ impl SharePartition {
         }
     }
 
-    /// Makes the records among `offsets` that `holder` has acquired available again. With `counts_as_delivery`, their last delivery is
-    /// stored as failed. Otherwise it is taken off their delivery count.
+    /// Makes the records among `offsets` that `holder` has acquired available again. With
+    /// `counts_as_delivery`, their last delivery is stored as failed. Otherwise it is taken off
+    /// their delivery count.
     pub fn release_records(
         &mut self,
         holder: &ConsumerId,
@@ -128,7 +137,8 @@ impl SharePartition {
         }
     }
 
-    /// How many records below [`SharePartition::end_offset`] wait for a consumer, and how many are held.
+    /// How many records below [`SharePartition::end_offset`] wait for a consumer, and how many are
+    /// held.
     #[must_use]
     pub fn in_flight_counts(&self) -> (i64, i64) {
         (

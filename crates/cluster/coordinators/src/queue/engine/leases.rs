@@ -1,8 +1,10 @@
 //! Leases: locks on single records, each with its own deadline, in the order of their keys.
 //!
-//! Invariant: a record is leased only if the earlier records with its ordering key are done, or are in the same response.
+//! Invariant: a record is leased only if the earlier records with its ordering key are done, or are
+//! in the same response.
 //!
-//! A new lease does not trigger a write, and is stored with the next one. Losing it only repeats a delivery.
+//! A new lease does not trigger a write, and is stored with the next one. Losing it only repeats a
+//! delivery.
 
 use std::time::Duration;
 
@@ -18,7 +20,8 @@ use crate::queue::terms::{
 };
 
 impl SharePartition {
-    /// The record that the driver has to lease or skip next, if the log has one there. That is the first available record, or an earlier one whose ordering key this leader has not read yet.
+    /// The record that the driver has to lease or skip next, if the log has one there. That is the
+    /// first available record, or an earlier one whose ordering key this leader has not read yet.
     #[must_use]
     pub fn next_lease_candidate(&self, config: &QueueConfig) -> Option<Offset> {
         let next = self.next_acquirable_offset(Offset::ZERO, &FetchBudget::strict(1), config)?;
@@ -30,9 +33,11 @@ impl SharePartition {
         )
     }
 
-    /// Leases (locks until a deadline) the [`SharePartition::next_lease_candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of the record's ordering key.
+    /// Leases (locks until a deadline) the [`SharePartition::next_lease_candidate`] to a consumer,
+    /// and returns its delivery count. `key_hash` is the hash of the record's ordering key.
     ///
-    /// `None` if the record has to wait for an earlier one with that key. Also `None` if an earlier leader leased it: then this only learns its key, which is not stored.
+    /// `None` if the record has to wait for an earlier one with that key. Also `None` if an earlier
+    /// leader leased it: then this only learns its key, which is not stored.
     pub fn lease(
         &mut self,
         key_hash: Option<OrderingKeyHash>,
@@ -55,7 +60,8 @@ impl SharePartition {
             .map_or(0, |range| range.delivery_count);
         self.end_offset = self.end_offset.max(offsets.end);
 
-        // Only a first delivery lets the next record with its key into the same response. So a record that keeps failing does not use up the attempts of those behind it.
+        // Only a first delivery lets the next record with its key into the same response. So a
+        // record that keeps failing does not use up the attempts of those behind it.
         let lets_next_follow = |range: &InFlightRange| {
             lease.is_sequential && range.delivery_count == 1 && is_acquired_by(&lease.holder, range)
         };
@@ -90,7 +96,8 @@ impl SharePartition {
             self.unblock(next);
         }
 
-        // The lease is stored as a failed delivery with a deadline, so the next leader waits for it to end.
+        // The lease is stored as a failed delivery with a deadline, so the next leader waits for it
+        // to end.
         let stored_lease = config.stored_hold(lease.token, lease.until);
         self.unstored_changes.add(
             range.offsets.clone(),
@@ -100,9 +107,11 @@ impl SharePartition {
         Some(delivery_count)
     }
 
-    /// Gives a leased record the new deadline `until`. A lease is a consumer's lock on one record, and `token` identifies it. Fails if the record is not leased under that token.
+    /// Gives a leased record the new deadline `until`. A lease is a consumer's lock on one record,
+    /// and `token` identifies it. Fails if the record is not leased under that token.
     ///
-    /// Every extension except a renewal increments the token, so that a late renewal cannot undo it. The call may be repeated, because its response can get lost.
+    /// Every extension except a renewal increments the token, so that a late renewal cannot undo
+    /// it. The call may be repeated, because its response can get lost.
     pub fn extend_lease(
         &mut self,
         (offset, token): (Offset, i64),
@@ -131,7 +140,8 @@ impl SharePartition {
             offsets.clone(),
             RecordDeliveryState::Failed(deliveries, Some(config.stored_hold(next_token, until))),
         );
-        // Take a suspended delivery off the count. The stored count only advances, so this lasts only under this leader.
+        // Take a suspended delivery off the count. The stored count only advances, so this lasts
+        // only under this leader.
         if extension == LeaseExtension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
@@ -148,7 +158,9 @@ impl SharePartition {
         Ok(())
     }
 
-    /// Acknowledges a leased record. A lease is a consumer's lock on one record, and `token` identifies it. If the record is to be delivered again, this also stores that the lease has ended, and when the retry is due.
+    /// Acknowledges a leased record. A lease is a consumer's lock on one record, and `token`
+    /// identifies it. If the record is to be delivered again, this also stores that the lease has
+    /// ended, and when the retry is due.
     pub fn acknowledge_lease(
         &mut self,
         (offset, token): (Offset, i64),
@@ -175,7 +187,8 @@ impl SharePartition {
             }) => (deliveries, until),
             _ => return Ok(()),
         };
-        // Of two stored entries with the same delivery count, the higher token wins. `RELEASED_TOKEN` is the highest, so this replaces the stored lease.
+        // Of two stored entries with the same delivery count, the higher token wins.
+        // `RELEASED_TOKEN` is the highest, so this replaces the stored lease.
         self.record_progress(
             offsets,
             RecordDeliveryState::Failed(
@@ -201,7 +214,8 @@ impl SharePartition {
             .collect()
     }
 
-    /// Makes the record at `offset` ready, if it was waiting for an earlier record with its ordering key.
+    /// Makes the record at `offset` ready, if it was waiting for an earlier record with its
+    /// ordering key.
     pub(super) fn unblock(&mut self, offset: Offset) {
         if self
             .range_at(offset)

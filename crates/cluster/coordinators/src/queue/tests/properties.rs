@@ -1,7 +1,8 @@
-//! Random schedules of consumers, lost and late writes, and crashes of the leader and the coordinator.
+//! Random schedules of consumers, lost and late writes, and crashes of the leader and the
+//! coordinator.
 //!
-//! The checker keeps one entry for each record, from what consumers and the dead-letter topic saw. Planted bugs
-//! show that it notices each kind of violation.
+//! The checker keeps one entry for each record, from what consumers and the dead-letter topic saw.
+//! Planted bugs show that it notices each kind of violation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,7 +35,8 @@ struct Seen {
     held: Option<(ConsumerId, Duration)>,
     not_before: Duration,
     count: i16,
-    /// The failed deliveries and the final verdict that this leader knows of, and those that are confirmed.
+    /// The failed deliveries and the final verdict that this leader knows of, and those that are
+    /// confirmed.
     known: (i16, bool),
     confirmed: (i16, bool),
     confirmed_not_before: Duration,

@@ -437,7 +437,8 @@ impl World {
         assert_eq!(self.shard.next_deadline(), None);
         self.shard = load(&self.config, &self.log, self.now);
         for seen in &mut self.seen {
-            // As in Kafka, generations that were not recorded are lost, and their numbers are used again.
+            // As in Kafka, generations that were not recorded are lost, and their numbers are used
+            // again.
             seen.generation = 0;
             seen.assignments.clear();
         }

@@ -1,5 +1,6 @@
-//! Runs the scenarios in `testdata`. Each lists commands with their replies, records and group states,
-//! which have to match exactly. `UPDATE=1 cargo test -p walser-coordinators` records new outcomes.
+//! Runs the scenarios in `testdata`. Each lists commands with their replies, records and group
+//! states, which have to match exactly. `UPDATE=1 cargo test -p walser-coordinators` records new
+//! outcomes.
 
 use super::script::Script;
 use std::fmt::Write as _;

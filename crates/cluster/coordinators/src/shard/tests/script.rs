@@ -1,5 +1,6 @@
-//! The commands of a scenario. Each is one line of words: the command, the group, then `key=value` or
-//! what the command lists. Times are like `5s`, `200ms`, `3h`; member ids like `c#1` (see `show`).
+//! The commands of a scenario. Each is one line of words: the command, the group, then `key=value`
+//! or what the command lists. Times are like `5s`, `200ms`, `3h`; member ids like `c#1` (see
+//! `show`).
 
 use super::managed::{TestCluster, text};
 use super::show::{self, long, short};
@@ -238,8 +239,8 @@ impl Script {
         self.shard = reload(&self.config, &self.log, self.now);
     }
 
-    /// Keeps the last record of each key, as the cleaner does, and drops tombstones. For logs without
-    /// transactions.
+    /// Keeps the last record of each key, as the cleaner does, and drops tombstones. For logs
+    /// without transactions.
     fn compact(&mut self) {
         let record = |entry: Logged| match entry {
             Logged::Record(record, None) => record,

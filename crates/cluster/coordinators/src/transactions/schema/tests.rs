@@ -1,5 +1,5 @@
-//! The formats against bytes that Kafka 4.3.1's own generated classes wrote, and against nonsense. Kafka 4.4.0
-//! has the same schemas.
+//! The formats against bytes that Kafka 4.3.1's own generated classes wrote, and against nonsense.
+//! Kafka 4.4.0 has the same schemas.
 
 use super::{
     Key, Producer, TransactionMetadata, TransactionPhase, decode, decode_key, encode, encode_key,

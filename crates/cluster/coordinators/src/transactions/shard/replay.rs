@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl TransactionShard {
-    /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad record
-    /// must not make all transactional ids of the partition unavailable.
+    /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad
+    /// record must not make all transactional ids of the partition unavailable.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         match self.apply_record(key, value) {
             Ok(true) => self.replayed.applied += 1,
@@ -28,7 +28,8 @@ impl TransactionShard {
         self.replayed
     }
 
-    /// Decodes and applies one record of `__transaction_state`. A `value` of `None` is a tombstone. Returns false if the key has an unknown version.
+    /// Decodes and applies one record of `__transaction_state`. A `value` of `None` is a tombstone.
+    /// Returns false if the key has an unknown version.
     fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, MalformedRecord> {
         let Key::TransactionalId(id) = schema::decode_key(key)? else {
             return Ok(false);
@@ -68,7 +69,8 @@ impl TransactionShard {
         open.into_iter().flatten()
     }
 
-    /// [`TransactionMetadata::election_checksum`](crate::transactions::State::election_checksum) of an id.
+    /// [`TransactionMetadata::election_checksum`](crate::transactions::State::election_checksum) of
+    /// an id.
     #[must_use]
     pub fn election_checksum_of(&self, id: &str) -> i64 {
         self.entries
@@ -86,18 +88,20 @@ impl TransactionShard {
             })
     }
 
-    /// Records that an unclean election has discarded the end of the replayed log. The first request or tick then fences every producer.
+    /// Records that an unclean election has discarded the end of the replayed log. The first
+    /// request or tick then fences every producer.
     pub fn mark_log_truncated(&mut self) {
         self.has_lost_records = true;
     }
 
-    /// Ends the replay. From now on the shard takes requests. The effects of the next request or tick have the
-    /// transactions whose markers may be missing.
+    /// Ends the replay. From now on the shard takes requests. The effects of the next request or
+    /// tick have the transactions whose markers may be missing.
     pub fn finish_loading(&mut self, now: Duration) {
         self.availability = Availability::Loaded(now);
     }
 
-    /// Runs once after a replay: sets the deadlines, and restarts the marker writes of transactions that were being ended. If the log has lost records, it first fences every producer.
+    /// Runs once after a replay: sets the deadlines, and restarts the marker writes of transactions
+    /// that were being ended. If the log has lost records, it first fences every producer.
     pub(super) fn resume_after_load(&mut self, context: &mut Context<'_>) {
         let Availability::Loaded(_) = self.availability else {
             return;
@@ -135,7 +139,8 @@ impl TransactionShard {
     }
 }
 
-/// How much of the `period` that began at `since` is left at `wall_time`. The clock may have been set back meanwhile.
+/// How much of the `period` that began at `since` is left at `wall_time`. The clock may have been
+/// set back meanwhile.
 fn remaining_time(period: Duration, since: Timestamp, wall_time: Timestamp) -> Duration {
     let elapsed = Duration::from_millis(u64::try_from(wall_time.ms_since(since)).unwrap_or(0));
     period.saturating_sub(elapsed)

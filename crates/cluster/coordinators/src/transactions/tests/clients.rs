@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 pub(super) const IDS: [&str; 2] = ["a", "b"];
 pub(super) const PARTITIONS: usize = 3;
 
-/// A producer. An older one with the same transactional id goes on until it learns that it was fenced.
+/// A producer. An older one with the same transactional id goes on until it learns that it was
+/// fenced.
 #[derive(Debug)]
 pub(super) struct Client {
     id: &'static str,
@@ -62,11 +63,13 @@ impl Client {
 }
 
 impl World {
-    /// The client does its next step, or repeats the last request. `choice` decides where it may choose.
+    /// The client does its next step, or repeats the last request. `choice` decides where it may
+    /// choose.
     pub(super) fn step(&mut self, who: usize, choice: usize) {
         if self.clients[who].version < 2 {
-            // Older clients rely on a connection that loses what it has not delivered. A late or repeated
-            // request of theirs can hit the next transaction, which the protocol cannot prevent.
+            // Older clients rely on a connection that loses what it has not delivered. A late or
+            // repeated request of theirs can hit the next transaction, which the protocol cannot
+            // prevent.
             self.network.retain(|message| !message.concerns(who));
         }
         match self.clients[who].doing {

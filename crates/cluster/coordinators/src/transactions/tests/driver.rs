@@ -179,8 +179,8 @@ impl Driver {
         assert_eq!(reply, TransactionReply::MarkersWritten);
     }
 
-    /// Writes the markers of the only transaction that is being ended. Returns its producer, outcome and
-    /// version.
+    /// Writes the markers of the only transaction that is being ended. Returns its producer,
+    /// outcome and version.
     pub(super) fn mark(&mut self) -> (Producer, bool, i8) {
         assert_eq!(self.endings.len(), 1, "{:?}", self.endings);
         let ending = self.endings.remove(0);

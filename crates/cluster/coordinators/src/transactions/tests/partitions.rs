@@ -1,4 +1,5 @@
-//! A simple model of partitions: what their logs check of a transactional batch and of an end marker.
+//! A simple model of partitions: what their logs check of a transactional batch and of an end
+//! marker.
 
 use crate::transactions::state::Producer;
 use crate::transactions::{MarkerWrite, TopicPartition};
@@ -57,7 +58,8 @@ impl Partition {
         }
     }
 
-    /// Appends a batch. The verification is `None` if its transaction was open. Returns whether it was taken.
+    /// Appends a batch. The verification is `None` if its transaction was open. Returns whether it
+    /// was taken.
     pub(super) fn append(
         &mut self,
         producer: Producer,

@@ -1,6 +1,7 @@
-//! Random clients, failures and delays. Whatever happens, a transaction has one outcome in all its partitions,
-//! the one that its client was told; it is ended once, and in the end; and in version 2 its producer id and
-//! epoch are its own. `read_partitions::ProgressRanges` and `read_partitions::Partition` check that at every step.
+//! Random clients, failures and delays. Whatever happens, a transaction has one outcome in all its
+//! partitions, the one that its client was told; it is ended once, and in the end; and in version 2
+//! its producer id and epoch are its own. `read_partitions::ProgressRanges` and
+//! `read_partitions::Partition` check that at every step.
 
 use super::clients::{Client, IDS, PARTITIONS};
 use super::world::{Message, Origin, World};

@@ -1,4 +1,5 @@
-//! Each rule on its own: init, adding and verifying partitions, ending in both versions, timeouts, expiry.
+//! Each rule on its own: init, adding and verifying partitions, ending in both versions, timeouts,
+//! expiry.
 
 use super::driver::Driver;
 use super::{idle, partition, producer};

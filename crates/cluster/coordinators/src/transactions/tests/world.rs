@@ -1,7 +1,7 @@
 //! The coordinator with its driver, the partitions, and a network between them and the clients.
 //!
-//! A message stays in the network until it is delivered or lost, and messages overtake each other. The
-//! driver commits the records of the shard some time after the shard has answered.
+//! A message stays in the network until it is delivered or lost, and messages overtake each other.
+//! The driver commits the records of the shard some time after the shard has answered.
 
 use super::clients::{Client, IDS, PARTITIONS};
 use super::partitions::{Check, Ghost, Ledger, Partition, place};
@@ -329,7 +329,8 @@ impl World {
         self.shard.close_after_failure();
         self.shard = load(&self.config, &self.log, self.now);
         self.generation += 1;
-        // In version 1, a late marker can hit the next transaction, which the protocol cannot prevent.
+        // In version 1, a late marker can hit the next transaction, which the protocol cannot
+        // prevent.
         self.network
             .retain(|m| !matches!(m, Message::Marker { ending, .. } if ending.version < 2));
     }
@@ -353,7 +354,8 @@ impl World {
         self.now = until;
     }
 
-    /// Delivers everything in order until nobody has anything to say, except for the markers of a slow partition.
+    /// Delivers everything in order until nobody has anything to say, except for the markers of a
+    /// slow partition.
     pub(super) fn settle(&mut self, slow: Option<usize>) {
         let is_slow = |message: &Message| matches!(message, Message::Marker { place, .. } if Some(*place) == slow);
         let mut rounds = 0;

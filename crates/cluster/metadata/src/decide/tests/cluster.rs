@@ -222,8 +222,8 @@ fn replica_that_lost_its_data_leaves_the_isr() {
     );
 }
 
-/// A replica also loses its data if its directory is not listed any more. What was in it starts again in the home
-/// directory.
+/// A replica also loses its data if its directory is not listed any more. What was in it starts
+/// again in the home directory.
 #[test]
 fn directory_that_is_not_listed_any_more_is_lost() {
     let mut cluster = with_directories();

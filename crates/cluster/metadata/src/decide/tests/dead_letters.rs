@@ -39,7 +39,8 @@ fn declare_jobs(cluster: &mut Cluster) -> TopicId {
     cluster.topic("jobs").id
 }
 
-/// Sets an at-least-once policy and deletes it. Returns the request of a leader whose messages end at `end`.
+/// Sets an at-least-once policy and deletes it. Returns the request of a leader whose messages end
+/// at `end`.
 fn end_policy(cluster: &mut Cluster, topic: TopicId, end: i64) -> TopologyRequest {
     let name = Name::new("/", "letters");
     let definition = TableBuilder::default()

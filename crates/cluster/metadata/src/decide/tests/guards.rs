@@ -1,4 +1,5 @@
-//! The cluster's version, the settings that all nodes share, the internal topics, and the directories of new replicas.
+//! The cluster's version, the settings that all nodes share, the internal topics, and the
+//! directories of new replicas.
 
 use super::*;
 use crate::internal::INTERNAL_TOPICS;

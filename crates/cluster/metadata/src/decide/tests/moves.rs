@@ -26,7 +26,8 @@ impl Cluster {
         }
     }
 
-    /// Makes these replicas the ISR, and lets the controller act. Returns the leader and the replicas.
+    /// Makes these replicas the ISR, and lets the controller act. Returns the leader and the
+    /// replicas.
     fn tend_with(&mut self, isr: &[i32]) -> (i32, Vec<i32>) {
         let mut next = self.topic("t").partition(0).unwrap().clone();
         next.isr = isr.iter().copied().map(NodeId).collect();

@@ -1,5 +1,6 @@
-//! Random schedules of a cluster whose brokers restart, lose disks, get old copies back, are removed and send requests
-//! late, while partitions move. Most clusters are upgraded, some of them on the way.
+//! Random schedules of a cluster whose brokers restart, lose disks, get old copies back, are
+//! removed and send requests late, while partitions move. Most clusters are upgraded, some of them
+//! on the way.
 //!
 //! Beside the image, the test keeps what the controller cannot see: which replicas really hold all
 //! committed records. After each operation it checks that epochs never go back, that leaders are
@@ -30,7 +31,8 @@ struct World {
     /// What leaders have reported, with the leader epoch and partition epoch it was based on. Until
     /// the partition changes, a leader commits nothing that the reported replicas do not have.
     reported: BTreeMap<Id, (i32, i32, BTreeSet<NodeId>)>,
-    /// The complete replicas whose process has crashed, and whose log nobody has compared with others since.
+    /// The complete replicas whose process has crashed, and whose log nobody has compared with
+    /// others since.
     crashed: BTreeSet<(Id, NodeId)>,
     /// How often the disks of each node were replaced by others.
     wiped: BTreeMap<NodeId, u128>,
@@ -655,7 +657,8 @@ impl World {
                 };
 
                 *leads.get_mut(&leader).unwrap() += 1;
-                // A topic with a fixed factor keeps replicas on removed brokers while there are no others.
+                // A topic with a fixed factor keeps replicas on removed brokers while there are no
+                // others.
                 let preferred = partition.replicas.first().copied().unwrap();
                 let is_gone =
                     topic.has_fixed_replication_factor && self.image.broker(preferred).is_none();

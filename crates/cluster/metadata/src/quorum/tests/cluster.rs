@@ -134,7 +134,8 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
         .inner;
     let later = follower.node.leadership().term + 1;
 
-    // The leader's lease would refuse a request for a vote. An append that does not fit stores the vote all the same.
+    // The leader's lease would refuse a request for a vote. An append that does not fit stores the
+    // vote all the same.
     let request = openraft::raft::AppendEntriesRequest {
         vote: openraft::Vote::new(later, leader),
         prev_log_id: Some(crate::quorum::types::log_id(later, leader, 1_000_000)),
@@ -333,8 +334,8 @@ async fn a_minority_refuses_and_recovers() {
     let place = nodes.iter().position(|node| node.id == leader).unwrap();
     let left = nodes.remove(place);
     cluster.cut.lock().extend(nodes.iter().map(|node| node.id));
-    // The first operation is in the log already when the leader finds out, so its outcome is unknown. The
-    // next ones are refused.
+    // The first operation is in the log already when the leader finds out, so its outcome is
+    // unknown. The next ones are refused.
     let clock = Env::system().clock;
     let first = left.quorum.submit(create("first", 1)).await;
     assert!(
@@ -466,8 +467,8 @@ async fn a_node_far_behind_gets_a_snapshot() {
     stop_all(nodes).await;
 }
 
-/// Callers on all nodes create topics while the leader dies. If an operation were carried out twice, the
-/// second time would report that the topic exists.
+/// Callers on all nodes create topics while the leader dies. If an operation were carried out
+/// twice, the second time would report that the topic exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_are_never_carried_out_twice() {
     let cluster = TestCluster::new("twice", 3);
@@ -519,8 +520,8 @@ async fn operations_are_never_carried_out_twice() {
     stop_all(nodes).await;
 }
 
-/// A node that cannot be reached is fenced, and knows before that it is cut off. Its leader, if it is the
-/// leader, is replaced.
+/// A node that cannot be reached is fenced, and knows before that it is cut off. Its leader, if it
+/// is the leader, is replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_node_is_fenced_and_comes_back() {
     let cluster = TestCluster::new("cut", 3);

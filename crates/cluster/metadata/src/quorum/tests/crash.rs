@@ -320,7 +320,8 @@ async fn failed_sync_keeps_acknowledged_operations() {
     assert!(failed > 20, "too few runs were hit by a fault: {failed}");
 }
 
-/// Acknowledged operations survive when any change fails: a write, a sync, or a change of a file name.
+/// Acknowledged operations survive when any change fails: a write, a sync, or a change of a file
+/// name.
 #[tokio::test]
 async fn failure_of_any_change_keeps_acknowledged_operations() {
     let (disk, expected) = undisturbed().await;

@@ -1,5 +1,5 @@
-//! A disk that another program has filled. The node still starts and accepts operations that free space. It refuses
-//! all others until there is room, and needs no restart then.
+//! A disk that another program has filled. The node still starts and accepts operations that free
+//! space. It refuses all others until there is room, and needs no restart then.
 
 use env::sim::{CrashLoss, Sim, SimDisk};
 
@@ -177,7 +177,8 @@ async fn without_allocated_space_a_node_starts_and_waits_for_room() {
     quorum.shutdown().await;
 }
 
-/// openraft drops the entries that a snapshot covers, and asks for that snapshot when another node needs them.
+/// openraft drops the entries that a snapshot covers, and asks for that snapshot when another node
+/// needs them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
     let disk = killed(3).await;

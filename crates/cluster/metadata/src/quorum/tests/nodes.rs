@@ -1,5 +1,5 @@
-//! Several nodes in one process, each with a runtime of its own, so that it can be killed. They talk over
-//! loopback. Their listener knows only the requests that nodes send each other.
+//! Several nodes in one process, each with a runtime of its own, so that it can be killed. They
+//! talk over loopback. Their listener knows only the requests that nodes send each other.
 
 use std::collections::BTreeSet;
 

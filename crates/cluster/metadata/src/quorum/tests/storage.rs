@@ -144,7 +144,8 @@ async fn truncated_entries_stay_truncated() {
         .unwrap();
 }
 
-/// openraft purges up to a snapshot at its start, if the crash came before it had truncated the log.
+/// openraft purges up to a snapshot at its start, if the crash came before it had truncated the
+/// log.
 #[tokio::test]
 async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
     use openraft::storage::{RaftLogStorage, RaftLogStorageExt};

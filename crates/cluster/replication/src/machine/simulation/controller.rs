@@ -49,7 +49,8 @@ pub fn node_index(node: NodeId) -> usize {
 }
 
 impl Controller {
-    /// A controller for one partition with `node_count` replicas, all alive and in sync. Node 0 leads.
+    /// A controller for one partition with `node_count` replicas, all alive and in sync. Node 0
+    /// leads.
     pub fn new(node_count: usize) -> Controller {
         let replicas: NodeList = (0..node_count).map(node_id).collect();
         let image = PartitionImage {
@@ -78,7 +79,9 @@ impl Controller {
         self.change_without(None, change);
     }
 
-    /// Publishes a new version of the metadata with `change` applied. Replicas that leave the ISR stay eligible to lead (KIP-966) while the partition cannot commit, except for `lost`, which has lost its log.
+    /// Publishes a new version of the metadata with `change` applied. Replicas that leave the ISR
+    /// stay eligible to lead (KIP-966) while the partition cannot commit, except for `lost`, which
+    /// has lost its log.
     fn change_without(&mut self, lost: Option<NodeId>, change: impl FnOnce(&mut Version)) {
         let mut next = self.latest().clone();
         change(&mut next);
@@ -109,7 +112,8 @@ impl Controller {
         self.versions.push(next);
     }
 
-    /// Marks the node as dead. It loses its leadership, and leaves the ISR unless it is the last member.
+    /// Marks the node as dead. It loses its leadership, and leaves the ISR unless it is the last
+    /// member.
     pub fn fence(&mut self, node: usize) {
         self.change(|next| {
             next.nodes[node].1 = false;
@@ -128,7 +132,8 @@ impl Controller {
         });
     }
 
-    /// Marks the node as alive, and elects a leader if there is none and the node has all committed records.
+    /// Marks the node as alive, and elects a leader if there is none and the node has all committed
+    /// records.
     pub fn unfence(&mut self, node: usize) {
         self.change(|next| {
             next.nodes[node].1 = true;
@@ -143,7 +148,8 @@ impl Controller {
         });
     }
 
-    /// Registers a new process of the node, with a new broker epoch. A node that lost its log leaves the ISR and is not eligible to lead.
+    /// Registers a new process of the node, with a new broker epoch. A node that lost its log
+    /// leaves the ISR and is not eligible to lead.
     pub fn register(&mut self, node: usize, is_log_lost: bool) {
         self.fence(node);
         self.change_without(is_log_lost.then_some(node_id(node)), |next| {
@@ -195,7 +201,8 @@ impl Controller {
         }
     }
 
-    /// Handles a leader's request for another ISR (AlterPartition). All its epochs have to be current, and all members alive.
+    /// Handles a leader's request for another ISR (AlterPartition). All its epochs have to be
+    /// current, and all members alive.
     pub fn alter_isr(&mut self, request: &AlterIsrRequest) -> Result<(), AlterIsrError> {
         let latest = self.latest();
         let image = &latest.image;
@@ -225,7 +232,8 @@ impl Controller {
     }
 }
 
-/// Removes a replica that lost its log from the ISR and from the eligible replicas, and elects another leader if it led.
+/// Removes a replica that lost its log from the ISR and from the eligible replicas, and elects
+/// another leader if it led.
 fn remove_lost_replica(next: &mut Version, node: NodeId) {
     let image = &mut next.image;
     image.isr = image
@@ -246,7 +254,8 @@ fn remove_lost_replica(next: &mut Version, node: NodeId) {
     }
 }
 
-/// Begins a leader epoch with the first live replica in the ISR, or else the first live eligible one (KIP-966), or without a leader.
+/// Begins a leader epoch with the first live replica in the ISR, or else the first live eligible
+/// one (KIP-966), or without a leader.
 fn elect_leader(next: &mut Version) {
     let Version { image, nodes } = next;
     let first_alive = |candidates: &NodeList| {

@@ -53,8 +53,8 @@ impl ModelLog {
         self.entries.push(entry);
     }
 
-    /// Appends a copied record. An epoch that this node began as the leader without appending anything is
-    /// forgotten, as in [`log::Log::append_as_follower`].
+    /// Appends a copied record. An epoch that this node began as the leader without appending
+    /// anything is forgotten, as in [`log::Log::append_as_follower`].
     pub fn push_copied(&mut self, entry: Entry) {
         self.epochs.truncate_from_end(Offset(self.end()));
         self.push(entry);

@@ -80,7 +80,8 @@ pub struct World {
     is_verbose: bool,
     /// The topic is relaxed. Then crashes end the process only, and lose nothing.
     is_relaxed: bool,
-    /// Whether data directories are copied and restored, and replicas stay eligible. Some recorded seeds need a world without.
+    /// Whether data directories are copied and restored, and replicas stay eligible. Some recorded
+    /// seeds need a world without.
     has_operator: bool,
     /// Whether a node may run from an old copy without anybody noticing.
     may_fork: bool,
@@ -97,7 +98,8 @@ pub struct World {
 }
 
 impl World {
-    /// A simulated cluster with one partition, whose size and settings follow from `seed`. With `has_operator`, it also has backups, restores, power cuts and compaction.
+    /// A simulated cluster with one partition, whose size and settings follow from `seed`. With
+    /// `has_operator`, it also has backups, restores, power cuts and compaction.
     pub fn new(seed: u64, is_verbose: bool, has_operator: bool) -> World {
         let mut world = World {
             random: SimRandom::new(seed),
@@ -199,7 +201,8 @@ impl World {
         self.check(node)
     }
 
-    /// One line about a node for the verbose output: its role, its offsets, and the controller's view of the partition.
+    /// One line about a node for the verbose output: its role, its offsets, and the controller's
+    /// view of the partition.
     fn describe(&self, node: usize) -> String {
         let Node {
             is_up,
@@ -226,7 +229,8 @@ impl World {
         )
     }
 
-    /// A producer appends one record, if `node` is a running leader, and waits for its acknowledgement.
+    /// A producer appends one record, if `node` is a running leader, and waits for its
+    /// acknowledgement.
     fn append(&mut self, node: usize) {
         let value = self.next_value;
         let Node {
@@ -328,7 +332,8 @@ impl World {
         }
     }
 
-    /// Hands a message to its receiver, and checks that node. A message for a process that has ended is lost.
+    /// Hands a message to its receiver, and checks that node. A message for a process that has
+    /// ended is lost.
     fn deliver(&mut self, envelope: Envelope) -> Result<(), String> {
         let Envelope {
             to,
@@ -369,7 +374,8 @@ impl World {
         self.check(to)
     }
 
-    /// The leader's response to a fetch, as in `Partition::read_for_follower`. `None` if the node does not lead in that epoch, or the follower is ahead of it.
+    /// The leader's response to a fetch, as in `Partition::read_for_follower`. `None` if the node
+    /// does not lead in that epoch, or the follower is ahead of it.
     fn handle_fetch(&mut self, leader: usize, fetch: &Message) -> Option<Message> {
         let Message::Fetch {
             node,
@@ -431,7 +437,8 @@ impl World {
         })
     }
 
-    /// Applies a fetch response to a follower, as in `Partition::apply_fetch_response`. Fails if the follower would lose committed records or miss tombstones.
+    /// Applies a fetch response to a follower, as in `Partition::apply_fetch_response`. Fails if
+    /// the follower would lose committed records or miss tombstones.
     fn handle_fetch_response(
         &mut self,
         node: usize,
@@ -549,7 +556,8 @@ impl World {
         );
     }
 
-    /// Changes `min.insync.replicas` either on the controller or on one node, as they hear of a change at different times.
+    /// Changes `min.insync.replicas` either on the controller or on one node, as they hear of a
+    /// change at different times.
     fn change_min_in_sync(&mut self, node: usize) {
         let count = 1 + self.random_below(3);
         if self.has_operator && self.random_below(2) == 0 {
@@ -644,7 +652,8 @@ impl World {
         }
     }
 
-    /// A client deletes some committed records from the front of the log, if `node` is a running leader.
+    /// A client deletes some committed records from the front of the log, if `node` is a running
+    /// leader.
     fn delete_records(&mut self, node: usize) {
         let high_watermark = self.nodes[node].replica.high_watermark().0;
         let start = self.nodes[node].log.start();
@@ -655,7 +664,8 @@ impl World {
         }
     }
 
-    /// Kills a node. It loses its unsynced records, and sometimes its whole disk if another replica has all committed records.
+    /// Kills a node. It loses its unsynced records, and sometimes its whole disk if another replica
+    /// has all committed records.
     fn crash(&mut self, node: usize) {
         let loses_disk = self.random_below(8) == 0;
         let has_other = self.has_other_copy(node);
@@ -706,7 +716,8 @@ impl World {
         self.check_restored_checkpoint(node)
     }
 
-    /// Ends all failures. Then all replicas have to become equal and in sync, and records have to be acknowledged.
+    /// Ends all failures. Then all replicas have to become equal and in sync, and records have to
+    /// be acknowledged.
     pub fn recover(&mut self) -> Result<(), String> {
         self.network.clear();
         for node in 0..self.nodes.len() {
@@ -718,7 +729,8 @@ impl World {
         }
 
         if self.controller.latest().image.isr.is_empty() || self.is_forked {
-            // The last complete replica lost its disk, or there are two histories. Only a person helps.
+            // The last complete replica lost its disk, or there are two histories. Only a person
+            // helps.
             return Ok(());
         }
 
@@ -734,7 +746,8 @@ impl World {
         recovered
     }
 
-    /// Lets each running node apply the metadata, sync, fetch and update the ISR once, without any failure. With `appends`, the leader also takes a record.
+    /// Lets each running node apply the metadata, sync, fetch and update the ISR once, without any
+    /// failure. With `appends`, the leader also takes a record.
     fn run_without_failures(&mut self, appends: bool) -> Result<(), String> {
         for node in 0..self.nodes.len() {
             if !self.nodes[node].is_up {

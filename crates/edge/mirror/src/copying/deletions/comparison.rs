@@ -1,7 +1,8 @@
 //! Compares the copy of a compacted partition with its source, record by record. No I/O.
 //!
-//! The replicas of the source are compacted one by one. So this source may still have a tombstone that the last one had removed. Such a
-//! tombstone counts only if the copy has a value for it, which a second pass finds out.
+//! The replicas of the source are compacted one by one. So this source may still have a tombstone
+//! that the last one had removed. Such a tombstone counts only if the copy has a value for it,
+//! which a second pass finds out.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -57,7 +58,8 @@ impl LogComparison {
         }
     }
 
-    /// Decides whether the mirror of a compacted partition may have missed a tombstone. `None` while the comparison has to go on.
+    /// Decides whether the mirror of a compacted partition may have missed a tombstone. `None`
+    /// while the comparison has to go on.
     ///
     /// The local log ends at `end`. It has all records that the source has below `copied_below`.
     pub(super) fn verdict(
@@ -68,7 +70,8 @@ impl LogComparison {
         if self.next_offset < end {
             return None;
         }
-        // The source has compacted these values away. That is fine if a later record replaces them, which would lie below `replaced_below`. So fail only once the copy has got that far.
+        // The source has compacted these values away. That is fine if a later record replaces them,
+        // which would lie below `replaced_below`. So fail only once the copy has got that far.
         if !self.vanished_values.is_empty() {
             return (copied_below >= self.replaced_below).then_some(Err(MayLackDeletion));
         }
@@ -76,14 +79,17 @@ impl LogComparison {
             return Some(Ok(()));
         }
 
-        // Go through the log again, to see whether it has values for the tombstones that only the source has.
+        // Go through the log again, to see whether it has values for the tombstones that only the
+        // source has.
         self.is_second_pass = true;
         self.next_offset = Offset::ZERO;
         self.open_transactions.clear();
         None
     }
 
-    /// Compares the next batches of a mirrored partition's `local` log with those of its `source`. Both begin at the same offset. `source` is complete up to `covered_end`, and `source_end` is the source's high watermark.
+    /// Compares the next batches of a mirrored partition's `local` log with those of its `source`.
+    /// Both begin at the same offset. `source` is complete up to `covered_end`, and `source_end` is
+    /// the source's high watermark.
     ///
     /// Fails if a tombstone may have been missed, or if the tracked keys take too much memory.
     pub(super) fn compare_batches(
@@ -115,7 +121,9 @@ impl LogComparison {
         }
     }
 
-    /// Compares the local and the source batch at one base offset, to detect missed tombstones. Tracks open transactions, the keys whose value is gone at the source, and the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
+    /// Compares the local and the source batch at one base offset, to detect missed tombstones.
+    /// Tracks open transactions, the keys whose value is gone at the source, and the tombstones
+    /// that only the source has. Fails if the outcome of a transaction may be lost.
     fn compare_pair(
         &mut self,
         base: Offset,
@@ -148,7 +156,8 @@ impl LogComparison {
         }
 
         let crc = |batch: Option<Batch<'_>>| batch.map(|batch| batch.header.crc);
-        // Equal batches add nothing, unless they could replace a tracked value or belong to the second pass.
+        // Equal batches add nothing, unless they could replace a tracked value or belong to the
+        // second pass.
         if crc(pair.local) == crc(pair.source)
             && self.vanished_values.is_empty()
             && !self.is_second_pass
@@ -160,7 +169,8 @@ impl LogComparison {
         let source_records = keyed_records(base, pair.source)?;
         for (offset, KeyedRecord { key, is_tombstone }) in &local_records {
             let is_gone = !source_records.contains_key(offset);
-            // The record may be aborted. Then it replaces no earlier value, and its marker may be gone too.
+            // The record may be aborted. Then it replaces no earlier value, and its marker may be
+            // gone too.
             if is_transactional && is_gone {
                 return Err(MayLackDeletion);
             }
@@ -197,7 +207,8 @@ impl LogComparison {
     }
 }
 
-/// The records of a batch that have a key, by offset. A batch that cannot be read fails the check for missed tombstones, as it might hide one.
+/// The records of a batch that have a key, by offset. A batch that cannot be read fails the check
+/// for missed tombstones, as it might hide one.
 fn keyed_records(
     base: Offset,
     batch: Option<Batch<'_>>,
@@ -233,7 +244,8 @@ mod tests {
 
     use super::*;
 
-    /// One batch for each word. `a` is a value of that key, `a-` its tombstone, `a?` a value in a transaction, `!` a marker, and `.` a gap.
+    /// One batch for each word. `a` is a value of that key, `a-` its tombstone, `a?` a value in a
+    /// transaction, `!` a marker, and `.` a gap.
     fn log(words: &str) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (offset, word) in (0..).zip(words.split(' ')).filter(|(_, word)| *word != ".") {

@@ -1,4 +1,5 @@
-//! While all peers keep sending, all messages finish, and a peer that stops holds up nobody for long.
+//! While all peers keep sending, all messages finish, and a peer that stops holds up nobody for
+//! long.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -279,7 +280,8 @@ fn a_publisher_that_never_pauses_returns_its_loan_between_messages() {
 }
 
 /// How long a connection stays that has borrowed the reserve, and receives so many bytes a second.
-/// With `overlaps`, one of its messages is complete, and another is not. `None` if it stays for an hour.
+/// With `overlaps`, one of its messages is complete, and another is not. `None` if it stays for an
+/// hour.
 async fn time_until_closed(
     budget: &Budget,
     bytes_per_second: usize,

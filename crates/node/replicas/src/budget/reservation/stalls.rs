@@ -1,4 +1,5 @@
-//! Closes a connection whose slow peer holds memory that others wait for, and notices a peer that has closed.
+//! Closes a connection whose slow peer holds memory that others wait for, and notices a peer that
+//! has closed.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -21,9 +22,12 @@ impl RequestReservation {
         }
     }
 
-    /// Checks once a second that the peer of a connection that holds request memory makes progress. Fails if the peer is too slow while others wait for memory; the connection then has to close. Also notices that the peer of a queued connection has closed.
+    /// Checks once a second that the peer of a connection that holds request memory makes progress.
+    /// Fails if the peer is too slow while others wait for memory; the connection then has to
+    /// close. Also notices that the peer of a queued connection has closed.
     ///
-    /// A connection calls this before it sleeps, and after it has read what it can. `awaited` is what the peer has to do next. `protocol` is for the log and the metrics.
+    /// A connection calls this before it sleeps, and after it has read what it can. `awaited` is
+    /// what the peer has to do next. `protocol` is for the log and the metrics.
     pub fn poll_peer_progress(
         &mut self,
         context: &mut Context<'_>,
@@ -33,7 +37,8 @@ impl RequestReservation {
     ) -> Result<(), PeerStalled> {
         let is_waiting = self.is_waiting();
         let has_loan = self.has_loan();
-        // The peer is not to blame while the connection waits for memory, and does no harm while it holds none.
+        // The peer is not to blame while the connection waits for memory, and does no harm while it
+        // holds none.
         let awaited = if is_waiting || self.reserved_bytes() == 0 {
             AwaitedFromPeer::Nothing
         } else {

@@ -1,4 +1,5 @@
-//! Decides when a queue deletes itself because of `x-expires` or auto-delete, and deletes it once its dead letters are safe.
+//! Decides when a queue deletes itself because of `x-expires` or auto-delete, and deletes it once
+//! its dead letters are safe.
 
 use std::time::Duration;
 
@@ -14,14 +15,18 @@ use crate::driver::rpc::QueueRequest;
 use crate::limits::CONSUMERS_WAIT;
 
 impl Dispatcher {
-    /// Decides whether the queue's automatic deletion (`x-expires` or auto-delete) is under way. The deletion begins only after a complete dispatch pass, which finds the expired messages, or when the last consumer leaves.
+    /// Decides whether the queue's automatic deletion (`x-expires` or auto-delete) is under way.
+    /// The deletion begins only after a complete dispatch pass, which finds the expired messages,
+    /// or when the last consumer leaves.
     pub(super) fn update_deletion_state(&mut self, now: Duration, is_pass_complete: bool) {
         let may_delete =
             is_pass_complete || self.is_deleting || !self.responses_after_deletion.is_empty();
         self.is_deleting = now >= self.deletion_time() && may_delete;
     }
 
-    /// Returns when the queue is deleted because of `x-expires` or auto-delete, unless it is used before. `Duration::MAX` means never, which also holds while the queue has dead letters that must not be lost.
+    /// Returns when the queue is deleted because of `x-expires` or auto-delete, unless it is used
+    /// before. `Duration::MAX` means never, which also holds while the queue has dead letters that
+    /// must not be lost.
     pub(super) fn deletion_time(&self) -> Duration {
         let deadline = self.unused_deadline();
         let must_stay = deadline == Duration::MAX
@@ -30,7 +35,9 @@ impl Dispatcher {
         if must_stay { Duration::MAX } else { deadline }
     }
 
-    /// Returns when the queue counts as unused, because `x-expires` has passed or because it is auto-delete and has lost its last consumer. `Duration::MAX` means never. Only the dispatcher of partition 0 decides that.
+    /// Returns when the queue counts as unused, because `x-expires` has passed or because it is
+    /// auto-delete and has lost its last consumer. `Duration::MAX` means never. Only the dispatcher
+    /// of partition 0 decides that.
     pub(super) fn unused_deadline(&self) -> Duration {
         if self.partition.id().index > 0 || self.consumers.non_transient().next().is_some() {
             return Duration::MAX;
@@ -55,9 +62,11 @@ impl Dispatcher {
         expires_at.min(abandoned_at)
     }
 
-    /// Whether the partition has an unfinished message that may have been an at-least-once dead letter. Such a message keeps the queue.
+    /// Whether the partition has an unfinished message that may have been an at-least-once dead
+    /// letter. Such a message keeps the queue.
     ///
-    /// Nothing stores that a dead letter waits. So it is a ready message again for the next dispatcher, or after its policy has been removed.
+    /// Nothing stores that a dead letter waits. So it is a ready message again for the next
+    /// dispatcher, or after its policy has been removed.
     pub(super) fn may_have_requeued_dead_letters(&self) -> bool {
         let mut guaranteed_end = self.retained_dead_letters_end();
         if self.queue.arguments.is_at_least_once() {
@@ -76,9 +85,13 @@ impl Dispatcher {
         has_pending || self.may_have_requeued_dead_letters()
     }
 
-    /// Returns a future that prepares the queue's deletion: it asks all partitions to store their pending dead letters, until none has any that must not be lost. This dispatcher is asked too, so it has to go on serving meanwhile.
+    /// Returns a future that prepares the queue's deletion: it asks all partitions to store their
+    /// pending dead letters, until none has any that must not be lost. This dispatcher is asked
+    /// too, so it has to go on serving meanwhile.
     ///
-    /// Each such request lets dead letters exceed the limits of their target queues. So a partition that blocks the deletion is asked again only when it has no pending dead letter, and the others only when none blocks it.
+    /// Each such request lets dead letters exceed the limits of their target queues. So a partition
+    /// that blocks the deletion is asked again only when it has no pending dead letter, and the
+    /// others only when none blocks it.
     pub(super) fn flush_dead_letters_before_deletion(&self) -> BoxFuture<'static, Result<()>> {
         let queue_manager = self.queue_manager.clone();
         let queue = self.queue.clone();
@@ -105,8 +118,8 @@ impl Dispatcher {
         .boxed()
     }
 
-    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
-    /// declaration waits for the deletion.
+    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending
+    /// for two ticks. Until then, the declaration waits for the deletion.
     pub(super) fn cancel_deletion_if_redeclared(&mut self) {
         // A declaration counts the queue's messages as a use by a client.
         let is_declared = || {
@@ -125,7 +138,9 @@ impl Dispatcher {
         }
     }
 
-    /// Records in the metadata that an auto-delete queue has a consumer, so that a later leader also deletes the queue once it has none. This runs periodically, because a declaration clears the flag if it comes before the consumer has attached to a new leader.
+    /// Records in the metadata that an auto-delete queue has a consumer, so that a later leader
+    /// also deletes the queue once it has none. This runs periodically, because a declaration
+    /// clears the flag if it comes before the consumer has attached to a new leader.
     pub(super) fn mark_queue_consumed(&self) {
         let queue = &self.queue;
         let is_shared_auto_delete =
@@ -142,16 +157,20 @@ impl Dispatcher {
         }
     }
 
-    /// Sends the responses that were waiting for the deletion of the queue. That happens if the queue stays after all, or if storing its dead letters takes long.
+    /// Sends the responses that were waiting for the deletion of the queue. That happens if the
+    /// queue stays after all, or if storing its dead letters takes long.
     pub(super) fn send_deferred_responses(&mut self) {
         for (responder, response) in std::mem::take(&mut self.responses_after_deletion) {
             self.respond_once_stored(responder, response);
         }
     }
 
-    /// Deletes the unused queue, and responds to its last consumers. Always returns an error, because the dispatcher has to end.
+    /// Deletes the unused queue, and responds to its last consumers. Always returns an error,
+    /// because the dispatcher has to end.
     ///
-    /// A request that has failed may still be committed. So this repeats it while the leader epoch lasts. Otherwise the next dispatcher could confirm a declaration first, and the queue would be deleted with that client's messages.
+    /// A request that has failed may still be committed. So this repeats it while the leader epoch
+    /// lasts. Otherwise the next dispatcher could confirm a declaration first, and the queue would
+    /// be deleted with that client's messages.
     pub(super) async fn delete_queue(&mut self) -> Result<()> {
         let Queue { topic, id, .. } = *self.queue;
         // Only this partition decides, so the others may have any epoch.

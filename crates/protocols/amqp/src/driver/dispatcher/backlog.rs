@@ -1,4 +1,5 @@
-//! Counts the waiting records of a queue whose offsets do not tell that number, because of priorities, limits, delays or transactions.
+//! Counts the waiting records of a queue whose offsets do not tell that number, because of
+//! priorities, limits, delays or transactions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +10,8 @@ use records::Offset;
 
 use crate::message::DispatchInfo;
 
-/// The counts of the records that were never delivered: those from the end of each priority's progress up to `end`.
+/// The counts of the records that were never delivered: those from the end of each priority's
+/// progress up to `end`.
 #[derive(Default)]
 pub(super) struct Backlog {
     pub counted_end: Offset,
@@ -19,7 +21,8 @@ pub(super) struct Backlog {
     requeued: Option<RequeuedRecords>,
 }
 
-/// The sizes of the ready records below the end of their priority's progress. They were requeued, or a selector has skipped them.
+/// The sizes of the ready records below the end of their priority's progress. They were requeued,
+/// or a selector has skipped them.
 #[derive(Default)]
 struct RequeuedRecords {
     sizes: BTreeMap<Offset, i64>,
@@ -29,7 +32,9 @@ struct RequeuedRecords {
 }
 
 impl Backlog {
-    /// Creates an empty count of a queue's waiting records. `progress_ends` has, for each priority level, the offset from which its records were never delivered. Counting starts at the lowest of them.
+    /// Creates an empty count of a queue's waiting records. `progress_ends` has, for each priority
+    /// level, the offset from which its records were never delivered. Counting starts at the lowest
+    /// of them.
     pub(super) fn new(progress_ends: &[Offset], queue_arguments: &QueueArguments) -> Backlog {
         let mut backlog = Backlog {
             counted_end: progress_ends.iter().copied().min().unwrap_or_default(),
@@ -42,7 +47,9 @@ impl Backlog {
         backlog
     }
 
-    /// Adds the never-delivered records of a read from the log to the counts, and moves `counted_end` past that read. `progress_ends` has, for each priority level, the offset from which its records were never delivered.
+    /// Adds the never-delivered records of a read from the log to the counts, and moves
+    /// `counted_end` past that read. `progress_ends` has, for each priority level, the offset from
+    /// which its records were never delivered.
     pub(super) fn count_window(
         &mut self,
         window: &RecordWindow,
@@ -69,7 +76,8 @@ impl Backlog {
         }
     }
 
-    /// Records that some records in this range may be ready again, so that their sizes are read later.
+    /// Records that some records in this range may be ready again, so that their sizes are read
+    /// later.
     pub(super) fn mark_requeued(&mut self, offsets: Range<Offset>) {
         if let Some(returned) = &mut self.requeued {
             returned.unmeasured_ranges.push(offsets);

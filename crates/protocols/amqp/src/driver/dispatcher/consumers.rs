@@ -1,4 +1,5 @@
-//! The consumers of a dispatcher: which one gets the next record, and which deliveries each one's node has not confirmed.
+//! The consumers of a dispatcher: which one gets the next record, and which deliveries each one's
+//! node has not confirmed.
 
 use crate::message::SelectorInput;
 use std::cmp::Reverse;
@@ -24,7 +25,8 @@ use crate::driver::slots::Responder;
 use crate::limits::DELIVERY_WINDOW;
 use crate::message::Message;
 
-/// A consumer as the dispatcher of one partition knows it. `basic.get` and queue browsers attach as *transient* consumers.
+/// A consumer as the dispatcher of one partition knows it. `basic.get` and queue browsers attach as
+/// *transient* consumers.
 pub(super) struct PartitionConsumer {
     pub id: u64,
     pub holder: ConsumerId,
@@ -35,7 +37,8 @@ pub(super) struct PartitionConsumer {
     pub origin: ConsumerOrigin,
     /// Its selector, with the partition from which the ids of messages are derived.
     pub selector: Option<(Selector, Arc<Partition>)>,
-    /// For each priority, a consumer with a selector or a browser has looked at all ready records below this offset.
+    /// For each priority, a consumer with a selector or a browser has looked at all ready records
+    /// below this offset.
     pub cursors: Vec<Offset>,
     /// In a stream queue, the consumer's position. `cached_read` contains its next record.
     pub stream: StreamCursor,
@@ -47,7 +50,8 @@ pub(super) struct PartitionConsumer {
     /// The consumer gets no more than so many deliveries in all.
     pub send_limit: u64,
     pub sent_count: u64,
-    /// How many of its deliveries it has settled. This is negative while the consumer holds records of an earlier dispatcher.
+    /// How many of its deliveries it has settled. This is negative while the consumer holds records
+    /// of an earlier dispatcher.
     pub settled_count: i64,
     /// The last deliveries, until the consumer's node confirms that it has them.
     pub send_buffer: VecDeque<DispatchedRecord>,
@@ -58,7 +62,8 @@ pub(super) struct PartitionConsumer {
     pub memory_pool: Deliveries,
     /// Its last update has asked for a drain: only the records that are ready now.
     pub is_draining: bool,
-    /// The responder of a [`QueueRequest::Fetch`](crate::driver::rpc::QueueRequest::Fetch) that waits for records.
+    /// The responder of a [`QueueRequest::Fetch`](crate::driver::rpc::QueueRequest::Fetch) that
+    /// waits for records.
     pub waiting_fetch: Option<Responder>,
     pub last_heard_at: Duration,
 }
@@ -91,7 +96,8 @@ pub(super) struct ConsumerSet {
     list: Vec<PartitionConsumer>,
     /// The index in `list` for each id.
     index_by_id: HashMap<u64, usize>,
-    /// A consumer may have records in its send buffer, or wait for memory. Otherwise an idle consumer's request costs no pass over all others.
+    /// A consumer may have records in its send buffer, or wait for memory. Otherwise an idle
+    /// consumer's request costs no pass over all others.
     may_have_output: bool,
     /// A consumer has a selector or is a browser.
     pub has_cursors: bool,
@@ -102,7 +108,8 @@ pub(super) struct ConsumerSet {
     pub had_consumer: bool,
     /// The id of the single active consumer, if the queue has `x-single-active-consumer`.
     single_active_id: Option<u64>,
-    /// The active consumer gets nothing more, because a consumer with a higher priority waits to take over.
+    /// The active consumer gets nothing more, because a consumer with a higher priority waits to
+    /// take over.
     is_handing_over: bool,
     /// The deliveries and settlements of the consumers that are gone.
     departed_totals: DeliveryTotals,
@@ -113,14 +120,17 @@ pub(super) struct ConsumerSet {
 }
 
 impl PartitionConsumer {
-    /// Whether the consumer can take another record: it has credit, its send buffer is not full, and it is not waiting for memory.
+    /// Whether the consumer can take another record: it has credit, its send buffer is not full,
+    /// and it is not waiting for memory.
     pub(super) fn has_capacity(&self) -> bool {
         self.sent_count < self.send_limit
             && self.send_buffer_bytes < WAITING_DELIVERY_BYTES_MAX
             && !self.reservation.is_pending()
     }
 
-    /// Reserves memory for one more record in the consumer's send buffer, and returns whether that has worked. While the node's memory is scarce, only a consumer whose node is waiting for messages gets any.
+    /// Reserves memory for one more record in the consumer's send buffer, and returns whether that
+    /// has worked. While the node's memory is scarce, only a consumer whose node is waiting for
+    /// messages gets any.
     pub(super) fn try_reserve_memory(&mut self, entry: &Entry) -> bool {
         let bytes = self.send_buffer_bytes + entry.bytes.len();
         let (reservation, memory_pool) = (&mut self.reservation, &self.memory_pool);
@@ -129,7 +139,8 @@ impl PartitionConsumer {
         }
 
         let bytes = bytes.next_multiple_of(SMALL_DELIVERY_BYTES_MAX);
-        // A failure would make `basic.get` or a drain report an empty queue. And a consumer that was granted memory after a wait must not lose it because the next record is larger.
+        // A failure would make `basic.get` or a drain report an empty queue. And a consumer that
+        // was granted memory after a wait must not lose it because the next record is larger.
         if self.send_buffer.is_empty()
             && ((self.options.is_transient && !self.options.is_browser)
                 || (self.is_draining && !memory_pool.is_overrun())
@@ -148,7 +159,9 @@ impl PartitionConsumer {
         fits
     }
 
-    /// Reserves memory in the send buffer without waiting behind other consumers, for a record that is discarded unless it is delivered now. Returns false if the consumer has no credit, its send buffer is full, or the node's budget is overrun.
+    /// Reserves memory in the send buffer without waiting behind other consumers, for a record that
+    /// is discarded unless it is delivered now. Returns false if the consumer has no credit, its
+    /// send buffer is full, or the node's budget is overrun.
     fn force_reserve_memory(&mut self, entry: &Entry) -> bool {
         let fits = self.sent_count < self.send_limit
             && self.send_buffer_bytes < WAITING_DELIVERY_BYTES_MAX
@@ -161,7 +174,8 @@ impl PartitionConsumer {
         fits
     }
 
-    /// Whether a record passes the consumer's JMS selector. Every record does if the consumer has none.
+    /// Whether a record passes the consumer's JMS selector. Every record does if the consumer has
+    /// none.
     pub(super) fn matches_selector(&self, entry: &Entry) -> bool {
         self.selector.as_ref().is_none_or(|(selector, partition)| {
             let record = entry.record();
@@ -180,7 +194,8 @@ impl PartitionConsumer {
         })
     }
 
-    /// Whether the client would accept another message, and only the deliveries in transit to it hold the consumer back.
+    /// Whether the client would accept another message, and only the deliveries in transit to it
+    /// hold the consumer back.
     fn is_only_held_up_by_transit(&self) -> bool {
         let allowed = self.send_limit.saturating_add_signed(-self.settled_count);
         !self.options.is_transient
@@ -206,7 +221,9 @@ impl PartitionConsumer {
         self.sent_count += 1;
     }
 
-    /// Drops the deliveries from the send buffer that have reached the consumer's node. `received_count` counts all deliveries that it has got so far. An empty buffer gives its memory back.
+    /// Drops the deliveries from the send buffer that have reached the consumer's node.
+    /// `received_count` counts all deliveries that it has got so far. An empty buffer gives its
+    /// memory back.
     pub(super) fn confirm_received(&mut self, received_count: u64) {
         let unconfirmed_count =
             usize::try_from(self.sent_count.saturating_sub(received_count)).unwrap_or(usize::MAX);
@@ -227,7 +244,8 @@ impl ConsumerSet {
         self.list.is_empty()
     }
 
-    /// Iterates over the consumers that count as consumers of the queue: not `basic.get`, browsers or cancelled ones.
+    /// Iterates over the consumers that count as consumers of the queue: not `basic.get`, browsers
+    /// or cancelled ones.
     pub(super) fn non_transient(&self) -> impl Iterator<Item = &PartitionConsumer> {
         self.list
             .iter()
@@ -247,9 +265,12 @@ impl ConsumerSet {
         self.list.iter_mut()
     }
 
-    /// Chooses the one consumer that gets messages under `x-single-active-consumer`, and moves it to the front.
+    /// Chooses the one consumer that gets messages under `x-single-active-consumer`, and moves it
+    /// to the front.
     ///
-    /// When the active consumer has left, the one with the highest priority takes over. In a quorum queue, it also takes over from a consumer with a lower priority, once that has settled its records.
+    /// When the active consumer has left, the one with the highest priority takes over. In a quorum
+    /// queue, it also takes over from a consumer with a lower priority, once that has settled its
+    /// records.
     pub(super) fn choose_single_active(&mut self, queue_type: QueueType) {
         let candidates = self
             .list
@@ -275,7 +296,8 @@ impl ConsumerSet {
         self.is_handing_over = is_handing_over;
     }
 
-    /// Finds a consumer to handle one of its requests. To send it records, use [`ConsumerSet::get_for_delivery`].
+    /// Finds a consumer to handle one of its requests. To send it records, use
+    /// [`ConsumerSet::get_for_delivery`].
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut PartitionConsumer> {
         self.list.get_mut(*self.index_by_id.get(&id)?)
     }
@@ -286,7 +308,8 @@ impl ConsumerSet {
         self.get_mut(id)
     }
 
-    /// Recomputes the index by id, the highest priority and `has_cursors`, after the consumers or their order have changed.
+    /// Recomputes the index by id, the highest priority and `has_cursors`, after the consumers or
+    /// their order have changed.
     fn reindex(&mut self) {
         self.index_by_id = self
             .list
@@ -306,7 +329,8 @@ impl ConsumerSet {
             .any(|consumer| !consumer.cursors.is_empty());
     }
 
-    /// Adds a consumer. If it `was_active` (got messages) at the previous leader, it goes to the front, so that it stays the single active consumer after a failover.
+    /// Adds a consumer. If it `was_active` (got messages) at the previous leader, it goes to the
+    /// front, so that it stays the single active consumer after a failover.
     pub(super) fn add(&mut self, consumer: PartitionConsumer, was_active: bool) {
         self.had_consumer |= !consumer.options.is_transient;
 
@@ -332,7 +356,8 @@ impl ConsumerSet {
         self.list.push(consumer);
     }
 
-    /// Removes the consumers that `should_remove` selects, and ends their waiting fetches. Returns the names under which they have acquired records, so that the caller can release those.
+    /// Removes the consumers that `should_remove` selects, and ends their waiting fetches. Returns
+    /// the names under which they have acquired records, so that the caller can release those.
     pub(super) fn remove_where(
         &mut self,
         should_remove: impl Fn(&PartitionConsumer) -> bool,
@@ -357,7 +382,8 @@ impl ConsumerSet {
         holders
     }
 
-    /// Computes the delivery and settlement rates since the last call, or since the dispatcher's start.
+    /// Computes the delivery and settlement rates since the last call, or since the dispatcher's
+    /// start.
     pub(super) fn update_rates(&mut self, started_at: Duration, now: Duration) {
         let totals = self
             .list
@@ -377,8 +403,8 @@ impl ConsumerSet {
         self.rates = increases.map(|increase| increase as f64 / seconds);
     }
 
-    /// The deliveries and settlements per second, or zeros if the last measurement is not after `time`. An idle dispatcher measures
-    /// nothing.
+    /// The deliveries and settlements per second, or zeros if the last measurement is not after
+    /// `time`. An idle dispatcher measures nothing.
     pub(super) fn rates_since(&self, time: Duration) -> [f64; 2] {
         let (_, measured_at) = self.last_measurement;
         if measured_at > time {
@@ -388,7 +414,8 @@ impl ConsumerSet {
         }
     }
 
-    /// Moves the cursors of the consumers with selectors back to `offset`, because a record there may be ready again. Browsers stay where they are.
+    /// Moves the cursors of the consumers with selectors back to `offset`, because a record there
+    /// may be ready again. Browsers stay where they are.
     pub(super) fn rewind_cursors(&mut self, offset: Offset) {
         let cursors = self
             .list
@@ -398,7 +425,9 @@ impl ConsumerSet {
         cursors.for_each(|cursor| *cursor = offset.min(*cursor));
     }
 
-    /// Iterates over the consumers that may get records, with their indexes, in round-robin order. With `x-single-active-consumer`, those are only the active consumer, unless it is handing over to another, and the transient ones such as `basic.get`.
+    /// Iterates over the consumers that may get records, with their indexes, in round-robin order.
+    /// With `x-single-active-consumer`, those are only the active consumer, unless it is handing
+    /// over to another, and the transient ones such as `basic.get`.
     pub(super) fn eligible_in_turn(
         &mut self,
         queue_arguments: &QueueArguments,
@@ -421,7 +450,8 @@ impl ConsumerSet {
         })
     }
 
-    /// Whether some consumer will accept this record as soon as its earlier deliveries have reached it.
+    /// Whether some consumer will accept this record as soon as its earlier deliveries have reached
+    /// it.
     pub(super) fn will_have_capacity_for(
         &mut self,
         entry: &Entry,
@@ -432,7 +462,9 @@ impl ConsumerSet {
         })
     }
 
-    /// Returns the id of the consumer that owns a record's JMS message group, and so is the only one that may get the record. `None` if any consumer may. A consumer loses its groups when it is cancelled, or when it neither holds nor asks for any record.
+    /// Returns the id of the consumer that owns a record's JMS message group, and so is the only
+    /// one that may get the record. `None` if any consumer may. A consumer loses its groups when it
+    /// is cancelled, or when it neither holds nor asks for any record.
     pub(super) fn group_owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
         let id = *self.group_owners.get(&group?)?;
         let is_active = |consumer: &PartitionConsumer| {
@@ -455,7 +487,9 @@ impl ConsumerSet {
         }
     }
 
-    /// Chooses the consumer for a record: the one with the highest priority that has capacity, round robin among equals. A record of a JMS message `group` goes only to that group's owner. The chosen consumer has memory reserved for the record.
+    /// Chooses the consumer for a record: the one with the highest priority that has capacity,
+    /// round robin among equals. A record of a JMS message `group` goes only to that group's owner.
+    /// The chosen consumer has memory reserved for the record.
     pub(super) fn choose_for_record(
         &mut self,
         entry: &Entry,
@@ -473,7 +507,8 @@ impl ConsumerSet {
             if best.is_none_or(|(_, best_priority)| priority > best_priority)
                 && group_owner.is_none_or(|owner_id| owner_id == consumer.id)
                 && !consumer.options.is_browser
-                // Only a consumer counts as waiting for a record. `basic.get` comes after the queue has discarded it.
+                // Only a consumer counts as waiting for a record. `basic.get` comes after the queue
+                // has discarded it.
                 && !(is_last_chance && consumer.options.is_transient)
                 && (consumer.has_capacity() || is_last_chance)
                 && consumer.matches_selector(entry)
@@ -524,7 +559,9 @@ impl ConsumerSet {
         }
     }
 
-    /// Responds to each consumer's waiting fetch with the records in its send buffer. They stay there until its node confirms them. A response has records of only one leader epoch, which `epoch_of` gives for an offset.
+    /// Responds to each consumer's waiting fetch with the records in its send buffer. They stay
+    /// there until its node confirms them. A response has records of only one leader epoch, which
+    /// `epoch_of` gives for an offset.
     pub(super) fn complete_waiting_fetches(&mut self, epoch_of: impl Fn(Offset) -> LeaderEpoch) {
         if !std::mem::take(&mut self.may_have_output) {
             return;
@@ -532,7 +569,8 @@ impl ConsumerSet {
 
         for consumer in &mut self.list {
             let Some(first) = consumer.send_buffer.front() else {
-                // The consumer may have been granted memory for a record that is gone by now, so that is released.
+                // The consumer may have been granted memory for a record that is gone by now, so
+                // that is released.
                 consumer.reservation.force_resize(0);
                 self.may_have_output |= consumer.reservation.is_pending();
                 continue;

@@ -10,7 +10,8 @@ use super::backlog::Backlog;
 use crate::driver::slots::BacklogCounts;
 use crate::message::DispatchInfo;
 
-/// The most reads of the log in one pass. After them, the dispatcher yields to requests and other tasks.
+/// The most reads of the log in one pass. After them, the dispatcher yields to requests and other
+/// tasks.
 pub(super) const READS_PER_PASS_MAX: usize = 32;
 
 impl Dispatcher {
@@ -26,7 +27,9 @@ impl Dispatcher {
             .collect()
     }
 
-    /// Reads the log up to the offset `end` to count the waiting messages and their bytes, if this queue needs such a count (`backlog`). Returns false if it has reached its limit of reads, and has to be called again.
+    /// Reads the log up to the offset `end` to count the waiting messages and their bytes, if this
+    /// queue needs such a count (`backlog`). Returns false if it has reached its limit of reads,
+    /// and has to be called again.
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
         let progress_ends = if self.backlog.is_some() {
             self.progress_ends()
@@ -70,7 +73,9 @@ impl Dispatcher {
         Ok(true)
     }
 
-    /// Adds the sizes of requeued records to the queue's count of waiting bytes, with one read from the first ready record in `offsets`. The part of the range beyond that read is left for a later call.
+    /// Adds the sizes of requeued records to the queue's count of waiting bytes, with one read from
+    /// the first ready record in `offsets`. The part of the range beyond that read is left for a
+    /// later call.
     async fn count_requeued_bytes(&mut self, offsets: Range<Offset>) -> Result<()> {
         let first_ready_by_level = self.priority_levels.iter().filter_map(|priority_level| {
             priority_level.progress.update(|progress| {
@@ -115,7 +120,9 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Starts to count the waiting messages by reading the log, if offsets no longer tell their number. Delayed messages and transaction markers leave such gaps. Returns whether it has started a count.
+    /// Starts to count the waiting messages by reading the log, if offsets no longer tell their
+    /// number. Delayed messages and transaction markers leave such gaps. Returns whether it has
+    /// started a count.
     ///
     /// It does so only if a request may need the count, and checks each log end `end` only once.
     pub(super) fn start_backlog_if_log_has_gaps(&mut self, end: Offset) -> bool {
@@ -155,7 +162,9 @@ impl Dispatcher {
         }))
     }
 
-    /// Reuses the counts of waiting messages from the previous dispatcher, to save reading the log again. They are dropped if the progress has moved, if retention has deleted counted records, or if the queue has a length limit.
+    /// Reuses the counts of waiting messages from the previous dispatcher, to save reading the log
+    /// again. They are dropped if the progress has moved, if retention has deleted counted records,
+    /// or if the queue has a length limit.
     pub(super) fn restore_backlog_counts(
         &mut self,
         BacklogCounts {

@@ -1,4 +1,5 @@
-//! Decides what happens to the records at the head of a queue: which consumer gets each, and which are dropped or dead-lettered.
+//! Decides what happens to the records at the head of a queue: which consumer gets each, and which
+//! are dropped or dead-lettered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,11 +20,13 @@ use crate::driver::dead_letters::{DeadLetter, DeadLetterCause};
 use crate::driver::rpc::DispatchedRecord;
 use crate::message::DispatchInfo;
 
-/// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
+/// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long
+/// backlog must not stop its consumers.
 const PRIORITY_SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A read window above this size is retained only while consumers are reading from it.
 const IDLE_WINDOW_BYTES_MAX: usize = 128 << 10;
-/// How long a record with a TTL of zero waits for a consumer that is held up only by deliveries in transit, and how often that is checked.
+/// How long a record with a TTL of zero waits for a consumer that is held up only by deliveries in
+/// transit, and how often that is checked.
 const ZERO_TTL_WAIT_MS: i64 = 2_000;
 const ZERO_TTL_CHECK_INTERVAL_MS: i64 = 100;
 
@@ -60,7 +63,8 @@ enum WindowLookup<'a> {
     NotInWindow,
 }
 
-/// Returns the bytes of a record for delivery. They are copied if the read `window` is large: the memory budget counts only the record, so the record must not keep a whole batch alive.
+/// Returns the bytes of a record for delivery. They are copied if the read `window` is large: the
+/// memory budget counts only the record, so the record must not keep a whole batch alive.
 pub(super) fn delivery_bytes(window: &RecordWindow, entry: &Entry) -> Bytes {
     if window.retained_bytes > IDLE_WINDOW_BYTES_MAX.max(2 * entry.bytes.len()) {
         Bytes::copy_from_slice(&entry.bytes)
@@ -70,7 +74,8 @@ pub(super) fn delivery_bytes(window: &RecordWindow, entry: &Entry) -> Bytes {
 }
 
 impl Dispatcher {
-    /// Returns how many messages of this partition wait for a consumer: those that were requeued, and those that were never delivered.
+    /// Returns how many messages of this partition wait for a consumer: those that were requeued,
+    /// and those that were never delivered.
     pub(super) fn ready_count(&self) -> i64 {
         if self.queue.arguments.is_stream() {
             let offsets = self.stream_offsets();
@@ -107,7 +112,8 @@ impl Dispatcher {
                 })
     }
 
-    /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
+    /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to
+    /// be repeated.
     pub(super) async fn dispatch(&mut self) -> Result<bool> {
         if self.queue.arguments.is_stream() {
             self.count_stream_gaps().await;
@@ -123,7 +129,8 @@ impl Dispatcher {
         Ok(is_complete)
     }
 
-    /// Frees the large cached reads after a dispatch pass. One stays only if consumers or an incomplete pass still need it, and the node's read-ahead budget covers it.
+    /// Frees the large cached reads after a dispatch pass. One stays only if consumers or an
+    /// incomplete pass still need it, and the node's read-ahead budget covers it.
     fn release_unneeded_read_windows(&mut self, is_pass_complete: bool) {
         let read_cache = &self.queue_manager.internal_client.drivers.leases;
         for PriorityLevel {
@@ -149,7 +156,9 @@ impl Dispatcher {
         }
     }
 
-    /// Dispatches the records of each priority level, the highest first, and reads the log as needed. Returns false if the pass is incomplete because it has reached its limit of reads, or has more to count.
+    /// Dispatches the records of each priority level, the highest first, and reads the log as
+    /// needed. Returns false if the pass is incomplete because it has reached its limit of reads,
+    /// or has more to count.
     async fn dispatch_priority_levels(&mut self) -> Result<bool> {
         let mut reads_left = 0..READS_PER_PASS_MAX;
         let log_start = self.partition.log_start();
@@ -232,9 +241,12 @@ impl Dispatcher {
         Ok(is_counted && !self.start_backlog_if_log_has_gaps(end))
     }
 
-    /// Dispatches the records of one priority level up to the offset `end`. Returns an offset if the log has to be read there first, and `None` when the level is done.
+    /// Dispatches the records of one priority level up to the offset `end`. Returns an offset if
+    /// the log has to be read there first, and `None` when the level is done.
     ///
-    /// `requeued_in_other_levels` counts against the queue's length limit. `next_new_arrivals_start` is lowered to a record with a TTL of zero that still waits for a consumer.
+    /// `requeued_in_other_levels` counts against the queue's length limit.
+    /// `next_new_arrivals_start` is lowered to a record with a TTL of zero that still waits for a
+    /// consumer.
     fn dispatch_level(
         &mut self,
         priority_level: usize,
@@ -280,7 +292,9 @@ impl Dispatcher {
 const RECORD_OVERHEAD_BYTES: i64 = 256;
 
 impl<'a> PriorityDispatch<'a> {
-    /// Delivers the ready records of this priority in order, or discards those that are expired, over the delivery limit or over the length limit. Stops at the first record that has to wait for a consumer. Returns an offset if the log has to be read there first.
+    /// Delivers the ready records of this priority in order, or discards those that are expired,
+    /// over the delivery limit or over the length limit. Stops at the first record that has to wait
+    /// for a consumer. Returns an offset if the log has to be read there first.
     fn dispatch_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         loop {
             let (offset, failed_deliveries) = progress.first_available(Offset::ZERO);
@@ -304,7 +318,8 @@ impl<'a> PriorityDispatch<'a> {
                     && head.expires_ms.is_none_or(|ms| ms > self.now_ms)
             });
 
-            // The waiting record is unchanged and still cannot go, so the log need not be read again.
+            // The waiting record is unchanged and still cannot go, so the log need not be read
+            // again.
             if is_head_unchanged
                 && !is_overflowing
                 && !self.read_window.offsets.contains(&offset)
@@ -350,7 +365,8 @@ impl<'a> PriorityDispatch<'a> {
                 && self.now_ms < entry.timestamp.plus_ms(ZERO_TTL_WAIT_MS).0
                 && self.consumers.will_have_capacity_for(entry, self.arguments)
             {
-                // The TTL is zero, and a consumer is held up only by deliveries in transit, so the record waits briefly.
+                // The TTL is zero, and a consumer is held up only by deliveries in transit, so the
+                // record waits briefly.
                 *self.next_new_arrivals_start = offset.min(*self.next_new_arrivals_start);
                 let expires_ms = Some(self.now_ms + ZERO_TTL_CHECK_INTERVAL_MS);
                 *self.waiting_head = Some(WaitingHead {
@@ -390,8 +406,9 @@ impl<'a> PriorityDispatch<'a> {
         }
     }
 
-    /// Serves the consumers that read past the first ready record, each from its own cursor: those with a JMS selector, and queue browsers, which only get copies.
-    /// Returns an offset if the log has to be read there first.
+    /// Serves the consumers that read past the first ready record, each from its own cursor: those
+    /// with a JMS selector, and queue browsers, which only get copies. Returns an offset if the log
+    /// has to be read there first.
     fn dispatch_to_cursors(&mut self, progress: &mut Progress) -> Option<Offset> {
         if !self.consumers.has_cursors {
             return None;
@@ -494,7 +511,10 @@ impl<'a> PriorityDispatch<'a> {
             .any(|(_, consumer)| consumer.cursors.is_empty() && consumer.has_capacity())
     }
 
-    /// Moves the progress of this priority forward while its first record waits for a consumer and most later records are finished. Records of this priority become individually tracked, and those of other priorities are skipped. This priority would otherwise keep them all on the disk.
+    /// Moves the progress of this priority forward while its first record waits for a consumer and
+    /// most later records are finished. Records of this priority become individually tracked, and
+    /// those of other priorities are skipped. This priority would otherwise keep them all on the
+    /// disk.
     ///
     /// Returns an offset if the log has to be read there first.
     fn skip_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
@@ -528,7 +548,8 @@ impl<'a> PriorityDispatch<'a> {
         }
     }
 
-    /// Whether fewer than half of the records, or of the stored bytes, from the offset `from` on still wait for a consumer.
+    /// Whether fewer than half of the records, or of the stored bytes, from the offset `from` on
+    /// still wait for a consumer.
     fn is_mostly_finished(&self, from: Offset) -> bool {
         let Some((waiting_count, waiting_bytes)) =
             self.backlog.as_ref().map(Backlog::count_and_bytes)
@@ -548,7 +569,8 @@ impl<'a> PriorityDispatch<'a> {
                 && stored_bytes() > 2 * (waiting_bytes + waiting_count * RECORD_OVERHEAD_BYTES))
     }
 
-    /// Moves the progress past a never-delivered record, but leaves that record ready. It then counts like a requeued one.
+    /// Moves the progress past a never-delivered record, but leaves that record ready. It then
+    /// counts like a requeued one.
     fn track_ready_record(&mut self, progress: &mut Progress, offset: Offset, info: DispatchInfo) {
         progress.track_until(offset.next());
         if let Some(backlog) = &mut self.backlog {
@@ -557,7 +579,8 @@ impl<'a> PriorityDispatch<'a> {
         }
     }
 
-    /// Looks up the record at `offset` in the cached read. If the offset has no record, or one of another priority, this moves `progress` past it and returns `Gap`.
+    /// Looks up the record at `offset` in the cached read. If the offset has no record, or one of
+    /// another priority, this moves `progress` past it and returns `Gap`.
     fn look_up_record(&self, progress: &mut Progress, offset: Offset) -> WindowLookup<'a> {
         if !self.read_window.offsets.contains(&offset) {
             return WindowLookup::NotInWindow;
@@ -597,7 +620,8 @@ impl<'a> PriorityDispatch<'a> {
             .is_some_and(|limit| i64::from(failures) > limit)
     }
 
-    /// Returns when a record expires: by the TTL that its queue had when it arrived, or by its own, whichever comes first. `None` means never.
+    /// Returns when a record expires: by the TTL that its queue had when it arrived, or by its own,
+    /// whichever comes first. `None` means never.
     fn expiry_ms(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
         let ttl_at_arrival = self
             .earlier_ttls
@@ -611,7 +635,8 @@ impl<'a> PriorityDispatch<'a> {
             .min()
     }
 
-    /// Builds the form in which a record is sent to a consumer's node, with its priority level and what tells a redelivery.
+    /// Builds the form in which a record is sent to a consumer's node, with its priority level and
+    /// what tells a redelivery.
     fn to_dispatched(
         &self,
         entry: &Entry,
@@ -654,7 +679,9 @@ impl<'a> PriorityDispatch<'a> {
             })
     }
 
-    /// Removes a record from the queue for `cause`. Without dead-lettering, the record is dropped. Otherwise it stays acquired until its dead letter is stored. Returns false, and does nothing, if the progress cannot track another record.
+    /// Removes a record from the queue for `cause`. Without dead-lettering, the record is dropped.
+    /// Otherwise it stays acquired until its dead letter is stored. Returns false, and does
+    /// nothing, if the progress cannot track another record.
     fn discard(
         &mut self,
         progress: &mut Progress,
@@ -673,7 +700,8 @@ impl<'a> PriorityDispatch<'a> {
             was_rejected: false,
         };
         let partition_id = self.partition.id();
-        // Messages below this offset keep the guarantee of an at-least-once policy that has been removed.
+        // Messages below this offset keep the guarantee of an at-least-once policy that has been
+        // removed.
         let retained_end = || {
             self.queue_manager
                 .node()

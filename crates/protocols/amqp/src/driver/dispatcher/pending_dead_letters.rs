@@ -27,7 +27,8 @@ pub(super) struct PendingDeadLetters {
     in_flight_count: usize,
     /// Whether a purge has covered them.
     is_attempt_purged: bool,
-    /// The new requests to store all dead letters. They move to `active_flush_requests`, where they wait until `awaiting_last_attempt` is empty.
+    /// The new requests to store all dead letters. They move to `active_flush_requests`, where they
+    /// wait until `awaiting_last_attempt` is empty.
     new_flush_requests: Vec<ResponseSender>,
     active_flush_requests: Vec<ResponseSender>,
     /// The attempts that have failed since a dead letter was last stored.
@@ -49,12 +50,14 @@ impl PendingDeadLetters {
         !self.rejected.is_empty()
     }
 
-    /// Whether a dead letter waits because an ACL denies it or its policy has ended. A purge drops such dead letters.
+    /// Whether a dead letter waits because an ACL denies it or its policy has ended. A purge drops
+    /// such dead letters.
     pub(super) fn has_protected(&self) -> bool {
         self.has_protected && self.len() > 0
     }
 
-    /// Whether a dead letter waits that cannot be stored and must not be lost. The queue then neither expires nor auto-deletes.
+    /// Whether a dead letter waits that cannot be stored and must not be lost. The queue then
+    /// neither expires nor auto-deletes.
     pub(super) fn blocks_deletion(&self) -> bool {
         (self.has_protected || self.has_undeliverable) && self.len() > 0
     }
@@ -69,7 +72,8 @@ impl PendingDeadLetters {
             .collect()
     }
 
-    /// Makes all dead letters of an attempt count as finished, if the queue was purged while the attempt ran.
+    /// Makes all dead letters of an attempt count as finished, if the queue was purged while the
+    /// attempt ran.
     pub(super) fn apply_purge(&mut self, attempt: &mut DeadLetterAttempt) {
         if std::mem::take(&mut self.is_attempt_purged) {
             let DeadLetterAttempt {
@@ -94,7 +98,8 @@ impl PendingDeadLetters {
         );
     }
 
-    /// Registers a request to store all pending dead letters. `responder` gets its response once each of them has had its last attempt. Dead letters that are added later do not delay that.
+    /// Registers a request to store all pending dead letters. `responder` gets its response once
+    /// each of them has had its last attempt. Dead letters that are added later do not delay that.
     pub(super) fn request_flush(&mut self, responder: ResponseSender) {
         self.active_flush_requests
             .retain(|responder| !responder.is_closed());
@@ -106,9 +111,13 @@ impl PendingDeadLetters {
         !self.new_flush_requests.is_empty() || !self.active_flush_requests.is_empty()
     }
 
-    /// Takes the dead letters for the next attempt to publish them. Also returns whether it is their last attempt before the queue's deletion. `None` if an attempt is in progress, or nothing waits.
+    /// Takes the dead letters for the next attempt to publish them. Also returns whether it is
+    /// their last attempt before the queue's deletion. `None` if an attempt is in progress, or
+    /// nothing waits.
     ///
-    /// A flush request (to store all dead letters) gives all pending ones a last attempt, and gets its response here once they have had it. That response is `InUse` if the queue must stay, which also holds if the dispatcher `may_have_more` dead letters than are listed here.
+    /// A flush request (to store all dead letters) gives all pending ones a last attempt, and gets
+    /// its response here once they have had it. That response is `InUse` if the queue must stay,
+    /// which also holds if the dispatcher `may_have_more` dead letters than are listed here.
     pub(super) fn start_attempt(&mut self, may_have_more: bool) -> Option<(Vec<DeadLetter>, bool)> {
         if self.in_flight_count > 0 {
             return None;
@@ -146,7 +155,8 @@ impl PendingDeadLetters {
         })
     }
 
-    /// Forgets all dead letters, including those of the current attempt. Requests to store them stay, and still get their responses.
+    /// Forgets all dead letters, including those of the current attempt. Requests to store them
+    /// stay, and still get their responses.
     pub(super) fn clear(&mut self) {
         let new_flush_requests = std::mem::take(&mut self.new_flush_requests);
         let active_flush_requests = std::mem::take(&mut self.active_flush_requests);
@@ -162,7 +172,9 @@ impl PendingDeadLetters {
         env::exponential_backoff(BACKOFF_MIN, BACKOFF_MAX, self.failed_attempts.min(8))
     }
 
-    /// Ends the current attempt to publish dead letters, and queues its unfinished ones again. Returns the finished ones, and whether this is the first failure after an attempt that has succeeded.
+    /// Ends the current attempt to publish dead letters, and queues its unfinished ones again.
+    /// Returns the finished ones, and whether this is the first failure after an attempt that has
+    /// succeeded.
     pub(super) fn finish_attempt(&mut self, attempt: DeadLetterAttempt) -> (Vec<DeadLetter>, bool) {
         let DeadLetterAttempt {
             finished,
@@ -176,11 +188,13 @@ impl PendingDeadLetters {
             orphaned: _,
         } = attempt;
         self.in_flight_count = 0;
-        // The flags of earlier attempts hold for as long as any of their dead letters may be pending.
+        // The flags of earlier attempts hold for as long as any of their dead letters may be
+        // pending.
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);
         self.has_undeliverable = has_undeliverable || (self.has_undeliverable && self.len() > 0);
 
-        // A dead letter that was rejected before has been stored. The cause is probably gone, so all rejected ones are retried at once.
+        // A dead letter that was rejected before has been stored. The cause is probably gone, so
+        // all rejected ones are retried at once.
         if finished.iter().any(|dead_letter| dead_letter.was_rejected) {
             self.waiting.append(&mut self.rejected);
         }

@@ -20,7 +20,8 @@ use crate::driver::slots::{DispatcherMessage, Responder};
 use crate::limits::MEMBER_SILENCE_MAX;
 
 impl Dispatcher {
-    /// Handles a request to the dispatcher, or postpones it until after the next dispatch pass. `None` is only a wake-up after a change of the metadata.
+    /// Handles a request to the dispatcher, or postpones it until after the next dispatch pass.
+    /// `None` is only a wake-up after a change of the metadata.
     pub(super) fn handle_request(&mut self, message: DispatcherMessage) {
         let Some((request, responder)) = message else {
             return self.drop_lost_consumers();
@@ -78,7 +79,8 @@ impl Dispatcher {
             } => {
                 match self.apply_consumer_update(consumer_id, update) {
                     None => drop(responder.send(QueueResponse::UnknownConsumer)),
-                    // The last consumer of an auto-delete queue gets its response once the queue is deleted.
+                    // The last consumer of an auto-delete queue gets its response once the queue is
+                    // deleted.
                     Some(sent_count) if self.has_lost_last_consumer() => {
                         self.responses_after_deletion.push((
                             responder,
@@ -138,7 +140,8 @@ impl Dispatcher {
         }
     }
 
-    /// Whether an auto-delete queue has lost its last consumer. Only the first partition decides that.
+    /// Whether an auto-delete queue has lost its last consumer. Only the first partition decides
+    /// that.
     pub(super) fn has_lost_last_consumer(&self) -> bool {
         self.queue.declaration.is_auto_delete
             && self.partition.id().index == 0
@@ -171,11 +174,12 @@ impl Dispatcher {
         }
     }
 
-    /// Handles the requests that have waited for a complete dispatch pass: drains, counts, purges, and those to store the dead letters. Only such a pass finds all expired messages.
+    /// Handles the requests that have waited for a complete dispatch pass: drains, counts, purges,
+    /// and those to store the dead letters. Only such a pass finds all expired messages.
     pub(super) fn handle_postponed_requests(&mut self) {
         for (request, responder) in std::mem::take(&mut self.postponed_requests) {
-            // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
-            // in tiered storage.
+            // A declaration must not find a queue that is about to be deleted. A drain must not
+            // find a queue empty while its head is still in tiered storage.
             if (self.is_deleting
                 && matches!(
                     request,
@@ -189,7 +193,8 @@ impl Dispatcher {
                 continue;
             }
 
-            // A purge that has failed for its client must not drop the messages that were sent since.
+            // A purge that has failed for its client must not drop the messages that were sent
+            // since.
             let has_caller_given_up = || {
                 responder.is_closed()
                     || self
@@ -272,7 +277,9 @@ impl Dispatcher {
         }
     }
 
-    /// Returns upper bounds for the number and the bytes of the committed messages that consumers cannot see yet, because an earlier transaction is open. The bytes are only computed for a queue with a byte limit.
+    /// Returns upper bounds for the number and the bytes of the committed messages that consumers
+    /// cannot see yet, because an earlier transaction is open. The bytes are only computed for a
+    /// queue with a byte limit.
     fn size_behind_open_transactions(&self) -> (i64, i64) {
         let counted_end = match &self.backlog {
             Some(backlog) if self.read_stall.is_none() => {
@@ -303,7 +310,9 @@ impl Dispatcher {
         )
     }
 
-    /// Drops all messages that wait for a consumer. Pending dead letters go too if the queue has no dead-letter exchange, or if some are stuck because of an ACL or a removed policy (`has_protected`).
+    /// Drops all messages that wait for a consumer. Pending dead letters go too if the queue has no
+    /// dead-letter exchange, or if some are stuck because of an ACL or a removed policy
+    /// (`has_protected`).
     fn purge_ready_messages(&mut self) {
         // An overdue queue would otherwise expire before the purge gets its response.
         let now = self.queue_manager.now();
@@ -344,7 +353,9 @@ impl Dispatcher {
         }
     }
 
-    /// Adds a consumer, and lets it acquire the unsettled records that it claims from an earlier dispatcher. A repeated request has no effect. Returns `InUse` if that conflicts with an exclusive consumer.
+    /// Adds a consumer, and lets it acquire the unsettled records that it claims from an earlier
+    /// dispatcher. A repeated request has no effect. Returns `InUse` if that conflicts with an
+    /// exclusive consumer.
     fn attach_consumer(&mut self, attach: AttachRequest) -> QueueResponse {
         let AttachRequest {
             consumer_id: id,
@@ -427,7 +438,8 @@ impl Dispatcher {
             waiting_fetch: None,
             last_heard_at: self.last_request_at,
         };
-        // Only a consumer that returns before dispatching starts keeps its place as the single active one.
+        // Only a consumer that returns before dispatching starts keeps its place as the single
+        // active one.
         self.consumers.add(
             consumer,
             was_active && self.last_request_at < self.dispatch_starts_at,
@@ -435,7 +447,9 @@ impl Dispatcher {
         QueueResponse::Attached
     }
 
-    /// Checks that a range of delivered records still means the same records, and returns its priority level and offsets. `None` if an unclean election since the delivery has given those offsets to other records.
+    /// Checks that a range of delivered records still means the same records, and returns its
+    /// priority level and offsets. `None` if an unclean election since the delivery has given those
+    /// offsets to other records.
     fn validate_delivered_range(
         &self,
         DeliveredRange {
@@ -459,7 +473,9 @@ impl Dispatcher {
         .then_some((priority_level, offsets))
     }
 
-    /// Applies a consumer's update: its new send limit, its settlements, and perhaps its cancellation or departure. A repeated update has no effect. Returns how many deliveries the consumer has got in all, or `None` if it is unknown.
+    /// Applies a consumer's update: its new send limit, its settlements, and perhaps its
+    /// cancellation or departure. A repeated update has no effect. Returns how many deliveries the
+    /// consumer has got in all, or `None` if it is unknown.
     fn apply_consumer_update(&mut self, consumer_id: u64, update: &ConsumerUpdate) -> Option<u64> {
         let consumer = self.consumers.get_mut(consumer_id)?;
         let holder = consumer.holder.clone();
@@ -487,7 +503,8 @@ impl Dispatcher {
 
         consumer.options.is_transient |= update.is_cancel;
         if self.queue.arguments.is_stream() {
-            // The consumer's node releases only records that the client has not seen, and then all later ones too. So the position can go back.
+            // The consumer's node releases only records that the client has not seen, and then all
+            // later ones too. So the position can go back.
             for (range, outcome) in &update.settlements {
                 if *outcome == Outcome::Release {
                     consumer.rewind_to(range.offsets.start);
@@ -504,14 +521,17 @@ impl Dispatcher {
         if update.is_leaving {
             self.consumers
                 .remove_where(|consumer| consumer.id == consumer_id);
-            // The consumer has settled all that its client has seen, so the other records do not count as failed deliveries.
+            // The consumer has settled all that its client has seen, so the other records do not
+            // count as failed deliveries.
             self.release_records(&holder, ReleaseKind::NotDelivered);
         }
 
         Some(sent_count)
     }
 
-    /// Applies an AMQP outcome to records that the consumer `holder` was given: finishes them, requeues them, or turns them into dead letters. An acknowledgement counts even if another consumer holds the record by now.
+    /// Applies an AMQP outcome to records that the consumer `holder` was given: finishes them,
+    /// requeues them, or turns them into dead letters. An acknowledgement counts even if another
+    /// consumer holds the record by now.
     fn settle_records(
         &mut self,
         holder: &ConsumerId,
@@ -590,7 +610,8 @@ impl Dispatcher {
         }
     }
 
-    /// Removes the consumers whose node is fenced, has restarted, or has been silent for too long. Their records are requeued as failed deliveries.
+    /// Removes the consumers whose node is fenced, has restarted, or has been silent for too long.
+    /// Their records are requeued as failed deliveries.
     pub(super) fn drop_lost_consumers(&mut self) {
         let image = self.queue_manager.node().image();
         let now = self.queue_manager.now();

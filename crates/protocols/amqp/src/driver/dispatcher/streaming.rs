@@ -1,4 +1,5 @@
-//! Sends the records of a stream queue. Each consumer reads the log from its own position, and nothing is stored.
+//! Sends the records of a stream queue. Each consumer reads the log from its own position, and
+//! nothing is stored.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +17,9 @@ use crate::driver::rpc::{DispatchedRecord, StreamCursor, StreamFilter};
 use crate::message::Message;
 
 impl Dispatcher {
-    /// Moves a stream consumer's position back to where the log may differ from what the consumer has read. After an unclean election, the log can have other records at offsets that the consumer has passed.
+    /// Moves a stream consumer's position back to where the log may differ from what the consumer
+    /// has read. After an unclean election, the log can have other records at offsets that the
+    /// consumer has passed.
     pub(super) fn rewind_after_truncation(&self, mut stream: StreamCursor) -> StreamCursor {
         let Some(last_read_epoch) = stream.epoch.filter(|epoch| *epoch < self.leader_epoch.0)
         else {
@@ -24,7 +27,8 @@ impl Dispatcher {
         };
         let last_read_epoch = LeaderEpoch(last_read_epoch);
 
-        // The epochs of records in tiered storage are not known here. After a data loss, the consumer rereads those records so that it skips none.
+        // The epochs of records in tiered storage are not known here. After a data loss, the
+        // consumer rereads those records so that it skips none.
         let image = self.queue_manager.node().image();
         let topic = image.topic_by_id(self.queue.topic);
         let partition = topic.and_then(|topic| topic.partition(self.partition.id().index));
@@ -41,7 +45,9 @@ impl Dispatcher {
         stream
     }
 
-    /// Responds to the waiting fetches of consumers with their records. In a stream queue, a response has the epoch in which its records were written, which the consumer needs to find its position after an unclean election.
+    /// Responds to the waiting fetches of consumers with their records. In a stream queue, a
+    /// response has the epoch in which its records were written, which the consumer needs to find
+    /// its position after an unclean election.
     pub(super) fn respond_to_fetches(&mut self) {
         let earlier_epochs = if self.queue.arguments.is_stream() {
             &self.earlier_epochs[..]
@@ -67,7 +73,9 @@ impl Dispatcher {
         self.partition.log_start().max(first).min(end)..end
     }
 
-    /// Counts the offsets of a stream queue that have no message, such as transaction markers, so that its length can be reported. Skips that unless a request is waiting or the dispatcher may become idle.
+    /// Counts the offsets of a stream queue that have no message, such as transaction markers, so
+    /// that its length can be reported. Skips that unless a request is waiting or the dispatcher
+    /// may become idle.
     pub(super) async fn count_stream_gaps(&mut self) {
         if self.postponed_requests.is_empty() && !self.consumers.is_empty() {
             return;
@@ -84,7 +92,9 @@ impl Dispatcher {
         self.stream_gap_count = offsets.end - offsets.start - count.messages;
     }
 
-    /// Sends each consumer of a stream queue its next records. It reads at most once for each consumer, so that one that replays the log delays no other. Consumers at the same position share a read.
+    /// Sends each consumer of a stream queue its next records. It reads at most once for each
+    /// consumer, so that one that replays the log delays no other. Consumers at the same position
+    /// share a read.
     pub(super) async fn dispatch_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
         let end = self.partition.last_stable_offset();
@@ -150,7 +160,8 @@ impl Dispatcher {
 }
 
 impl PartitionConsumer {
-    /// Sends the consumer the matching records of a read, from its position in the stream on. Returns false if it has no capacity for all of them.
+    /// Sends the consumer the matching records of a read, from its position in the stream on.
+    /// Returns false if it has no capacity for all of them.
     fn deliver_from_window(&mut self, window: &RecordWindow) -> bool {
         let first = window
             .entries
@@ -185,7 +196,8 @@ impl PartitionConsumer {
         true
     }
 
-    /// Rewinds the consumer to `offset` if it is past that, so that it gets the records from there on again.
+    /// Rewinds the consumer to `offset` if it is past that, so that it gets the records from there
+    /// on again.
     pub(super) fn rewind_to(&mut self, offset: i64) {
         self.stream.position = self.stream.position.min(offset);
     }
@@ -208,7 +220,9 @@ fn matches_stream_filter(filter: &StreamFilter, entry: &Entry) -> bool {
     }
 }
 
-/// Returns the offset from which the log has only records of leader epochs after `last_read_epoch`. `earlier_epochs` has the epochs of the local log, each with its end offset. If all of those are later, the epoch lies in tiered storage, and this returns `fallback_offset`.
+/// Returns the offset from which the log has only records of leader epochs after `last_read_epoch`.
+/// `earlier_epochs` has the epochs of the local log, each with its end offset. If all of those are
+/// later, the epoch lies in tiered storage, and this returns `fallback_offset`.
 fn end_offset_for_epoch(
     earlier_epochs: &[(Option<LeaderEpoch>, Offset)],
     last_read_epoch: LeaderEpoch,
@@ -223,7 +237,9 @@ fn end_offset_for_epoch(
     }
 }
 
-/// Returns the leader epoch in which the record at `offset` was written. `earlier_epochs` has the finished epochs, each with its end offset. A record in tiered storage counts as one of the first local epoch.
+/// Returns the leader epoch in which the record at `offset` was written. `earlier_epochs` has the
+/// finished epochs, each with its end offset. A record in tiered storage counts as one of the first
+/// local epoch.
 fn epoch_at_offset(
     earlier_epochs: &[(Option<LeaderEpoch>, Offset)],
     current_epoch: LeaderEpoch,

@@ -52,7 +52,8 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Decodes the delivered message. A message from a queue always gets an id, and one from a stream queue also its offset.
+    /// Decodes the delivered message. A message from a queue always gets an id, and one from a
+    /// stream queue also its offset.
     #[must_use]
     pub fn message(&self) -> Message<'_> {
         let queue = self
@@ -116,7 +117,8 @@ impl Delivery {
     }
 }
 
-/// Adds the headers that tell a consumer of a stream queue the message's offset and, if given, its partition. They replace any that the publisher has set.
+/// Adds the headers that tell a consumer of a stream queue the message's offset and, if given, its
+/// partition. They replace any that the publisher has set.
 fn with_stream_offset<'a>(
     message: &Message<'a>,
     offset: i64,

@@ -1,4 +1,5 @@
-//! The task of a subscription: it keeps a consumer attached to the dispatcher of each partition, whichever node that runs on.
+//! The task of a subscription: it keeps a consumer attached to the dispatcher of each partition,
+//! whichever node that runs on.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -26,10 +27,12 @@ use crate::session::connection::VhostConnection;
 /// The backoff before a consumer attaches again.
 const REATTACH_BACKOFF: Duration = Duration::from_millis(10);
 
-/// A consumer that wants no more messages confirms the last ones after this time, so that the dispatcher can drop them.
+/// A consumer that wants no more messages confirms the last ones after this time, so that the
+/// dispatcher can drop them.
 const CONFIRM_DELAY: Duration = Duration::from_millis(20);
 
-/// Consumes one partition of a queue for a subscription, through the dispatcher at that partition's leader.
+/// Consumes one partition of a queue for a subscription, through the dispatcher at that partition's
+/// leader.
 struct PartitionTask<'a> {
     connection: &'a VhostConnection,
     shared: &'a SharedChannelState,
@@ -47,7 +50,8 @@ enum ConsumerEnd {
     UnknownToDispatcher,
 }
 
-/// Runs a task for each partition of a subscription's queue, also for those that are added later. Removes the subscription once all tasks have ended.
+/// Runs a task for each partition of a subscription's queue, also for those that are added later.
+/// Removes the subscription once all tasks have ended.
 pub(super) async fn run_subscription(
     connection: VhostConnection,
     shared: Arc<SharedChannelState>,
@@ -92,7 +96,9 @@ pub(super) async fn run_subscription(
 }
 
 impl PartitionTask<'_> {
-    /// Keeps a consumer attached to the partition's dispatcher until the subscription ends. Attaches anew whenever the dispatcher does not know it, as after a failover. Meanwhile it fetches messages, and sends settlements.
+    /// Keeps a consumer attached to the partition's dispatcher until the subscription ends.
+    /// Attaches anew whenever the dispatcher does not know it, as after a failover. Meanwhile it
+    /// fetches messages, and sends settlements.
     async fn run(self) {
         let mut was_active = false;
         let mut was_attached = false;
@@ -105,7 +111,8 @@ impl PartitionTask<'_> {
                         end = self.send_updates(consumer_id) => end,
                     }
                 }
-                // An exclusive consumer was faster after a failover. A stopped one may attach, and settle what it has.
+                // An exclusive consumer was faster after a failover. A stopped one may attach, and
+                // settle what it has.
                 Err(error) if error.is(Kind::Denied) && was_attached => {
                     was_attached = false;
                     self.shared
@@ -123,7 +130,8 @@ impl PartitionTask<'_> {
         }
     }
 
-    /// Sends a request to the partition's dispatcher. Retries for as long as the partition has no leader, unless the queue is deleted or the subscription is ending.
+    /// Sends a request to the partition's dispatcher. Retries for as long as the partition has no
+    /// leader, unless the queue is deleted or the subscription is ending.
     async fn call_dispatcher(&self, request: QueueRequest) -> Result<QueueResponse> {
         let partition = self.partition.partition.try_into().unwrap_or(0);
         loop {
@@ -149,7 +157,8 @@ impl PartitionTask<'_> {
             .map(|state| read(state))
     }
 
-    /// Waits until `probe` returns a value. It gets the subscription's state and its part of the channel's shared prefetch. Fails if the subscription is gone.
+    /// Waits until `probe` returns a value. It gets the subscription's state and its part of the
+    /// channel's shared prefetch. Fails if the subscription is gone.
     async fn wait_for<T>(
         &self,
         mut probe: impl FnMut(&mut SubscriptionState, Option<u32>) -> Option<T>,
@@ -169,7 +178,9 @@ impl PartitionTask<'_> {
         .await
     }
 
-    /// Returns the offset at which a consumer continues in this partition of a stream queue. `start` is its `x-stream-offset`, which is resolved only once, so that a failover skips nothing.
+    /// Returns the offset at which a consumer continues in this partition of a stream queue.
+    /// `start` is its `x-stream-offset`, which is resolved only once, so that a failover skips
+    /// nothing.
     async fn stream_position(&self, start: StreamStart) -> Result<StreamPosition> {
         let SubscribedPartition {
             subscription: id,
@@ -212,7 +223,8 @@ impl PartitionTask<'_> {
             }
         };
 
-        // A queue that has taken over the topic of a deleted one begins after that queue's messages.
+        // A queue that has taken over the topic of a deleted one begins after that queue's
+        // messages.
         let queue_start = internal_client
             .node()
             .image()
@@ -235,7 +247,9 @@ impl PartitionTask<'_> {
         Ok(position)
     }
 
-    /// Attaches a new consumer to the partition's dispatcher, and returns its id. The consumer claims the messages that the client has not settled. `was_active` says that it got messages from the previous dispatcher, which matters for a single active consumer.
+    /// Attaches a new consumer to the partition's dispatcher, and returns its id. The consumer
+    /// claims the messages that the client has not settled. `was_active` says that it got messages
+    /// from the previous dispatcher, which matters for a single active consumer.
     async fn attach(&self, was_active: bool) -> Result<u64> {
         let (options, claims) = self
             .shared
@@ -300,7 +314,9 @@ impl PartitionTask<'_> {
         Ok(consumer_id)
     }
 
-    /// Fetches the consumer's deliveries from the dispatcher into the subscription's buffer, within the memory budget and the fetch quota. Sets `was_active` once a message has come. Returns when the dispatcher no longer knows the consumer.
+    /// Fetches the consumer's deliveries from the dispatcher into the subscription's buffer, within
+    /// the memory budget and the fetch quota. Sets `was_active` once a message has come. Returns
+    /// when the dispatcher no longer knows the consumer.
     async fn fetch_messages(&self, consumer_id: u64, was_active: &mut bool) -> Result<ConsumerEnd> {
         let agent = self.connection.agent();
         let mut received_count = 0;
@@ -330,7 +346,8 @@ impl PartitionTask<'_> {
                 self.wait_for(has_buffer_space).await
             };
 
-            // If no capacity turns up in time, the request is only a heartbeat that confirms earlier deliveries.
+            // If no capacity turns up in time, the request is only a heartbeat that confirms
+            // earlier deliveries.
             let wants_records = timeout(
                 std::mem::replace(&mut next_timeout, TAKE_WAIT),
                 until_capacity,
@@ -339,7 +356,8 @@ impl PartitionTask<'_> {
             .transpose()?
             .is_some();
 
-            // The reservation keeps its position among those that wait for memory, and the others do not have to wait for this response.
+            // The reservation keeps its position among those that wait for memory, and the others
+            // do not have to wait for this response.
             let response = tokio::select! {
                 biased;
                 response = self.call_dispatcher(QueueRequest::Fetch { consumer_id, received_count, wants_records }) => response?,
@@ -388,7 +406,8 @@ impl PartitionTask<'_> {
         }
     }
 
-    /// Sends the consumer's settlements and credit to the dispatcher, until the consumer leaves or the dispatcher no longer knows it.
+    /// Sends the consumer's settlements and credit to the dispatcher, until the consumer leaves or
+    /// the dispatcher no longer knows it.
     async fn send_updates(&self, consumer_id: u64) -> Result<ConsumerEnd> {
         loop {
             let update = self

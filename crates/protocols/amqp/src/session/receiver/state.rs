@@ -1,6 +1,9 @@
-//! The state that a channel shares with the tasks of its subscriptions, behind one lock. No I/O happens here.
+//! The state that a channel shares with the tasks of its subscriptions, behind one lock. No I/O
+//! happens here.
 //!
-//! A message is first in the buffer of its subscription, then among the channel's unsettled deliveries, and then among the settlements of its partition until the dispatcher confirms those. This file has the channel's side, and `tasks` the other.
+//! A message is first in the buffer of its subscription, then among the channel's unsettled
+//! deliveries, and then among the settlements of its partition until the dispatcher confirms those.
+//! This file has the channel's side, and `tasks` the other.
 
 mod shared_prefetch;
 mod tasks;
@@ -46,18 +49,22 @@ pub(super) struct ChannelState {
     paused: Vec<SubscriptionId>,
     /// A subscription's buffer may have messages.
     pub may_have_buffered: bool,
-    /// A browser's buffer had messages at the last check for stalls. A browser cannot give them back.
+    /// A browser's buffer had messages at the last check for stalls. A browser cannot give them
+    /// back.
     pub has_buffered_browser_messages: bool,
     /// The subscriptions that have lost a dispatcher while the client had their messages.
     disconnected: Vec<SubscriptionId>,
-    /// How many settlements of the client were lost, so that their messages will be delivered again.
+    /// How many settlements of the client were lost, so that their messages will be delivered
+    /// again.
     pub lost_settlements: usize,
     /// The client has settled, fetched or cancelled something since the last flush.
     pub has_unflushed: bool,
     pub shared_prefetch: u32,
-    /// The partitions were told that the shared prefetch is used up. They must be woken when some of it is free again.
+    /// The partitions were told that the shared prefetch is used up. They must be woken when some
+    /// of it is free again.
     was_prefetch_full: bool,
-    /// The subscriptions that have given messages back because the shared prefetch was used up. The first one gets it next.
+    /// The subscriptions that have given messages back because the shared prefetch was used up. The
+    /// first one gets it next.
     prefetch_waiters: VecDeque<SubscriptionId>,
     channel_waker: Option<Waker>,
     traffic: Arc<VhostTraffic>,
@@ -72,7 +79,8 @@ struct FailedSubscription {
 /// A delivery that needs no acknowledgement, and that the socket does not have yet.
 struct UnsentDelivery {
     deliveries: DeliveryRun,
-    /// The position in the connection's stream at which its last frame ends, or [`NOT_WRITTEN_YET`].
+    /// The position in the connection's stream at which its last frame ends, or
+    /// [`NOT_WRITTEN_YET`].
     end_position: u64,
 }
 
@@ -92,7 +100,8 @@ impl SharedChannelState {
 }
 
 impl ReplyConsumer for SharedChannelState {
-    /// Buffers a direct reply for the subscription with this secret token. Returns false if there is no such subscription, or its buffer or the node's memory is full.
+    /// Buffers a direct reply for the subscription with this secret token. Returns false if there
+    /// is no such subscription, or its buffer or the node's memory is full.
     fn deliver_reply(&self, token: u128, record: Bytes) -> bool {
         let mut state = self.lock();
         let accepted = state.subscriptions.iter().find_map(|(&id, subscription)| {
@@ -139,7 +148,8 @@ impl ReplyConsumer for SharedChannelState {
         true
     }
 
-    /// Marks the direct-reply subscription with this token as having lost replies, so that it ends once its buffer is delivered.
+    /// Marks the direct-reply subscription with this token as having lost replies, so that it ends
+    /// once its buffer is delivered.
     fn mark_replies_missed(&self, token: u128) {
         let mut state = self.lock();
         for (&id, subscription) in &mut state.subscriptions {
@@ -200,7 +210,9 @@ impl ChannelState {
         id
     }
 
-    /// Returns whether a new subscription has attached to the dispatchers of all its partitions, or has failed. `None` while that is undecided. From its success on, the subscription gives events.
+    /// Returns whether a new subscription has attached to the dispatchers of all its partitions, or
+    /// has failed. `None` while that is undecided. From its success on, the subscription gives
+    /// events.
     pub(super) fn attach_result(&mut self, id: SubscriptionId) -> Option<Result<()>> {
         if let Some(index) = self.failures.iter().position(|failure| failure.id == id) {
             return Some(Err(self.failures.remove(index).error));
@@ -215,7 +227,8 @@ impl ChannelState {
         is_attached.then_some(Ok(()))
     }
 
-    /// Queues a subscription for [`ChannelState::next_event`], unless it is queued already or gives no events.
+    /// Queues a subscription for [`ChannelState::next_event`], unless it is queued already or gives
+    /// no events.
     fn mark_pollable(&mut self, id: SubscriptionId) {
         let Some(subscription) = self.subscriptions.get_mut(&id) else {
             return;
@@ -227,7 +240,8 @@ impl ChannelState {
         }
     }
 
-    /// Stops the deliveries of a subscription, and gives its buffered messages back to the queue. The client keeps those that it has got.
+    /// Stops the deliveries of a subscription, and gives its buffered messages back to the queue.
+    /// The client keeps those that it has got.
     pub(super) fn stop_subscription(&mut self, id: SubscriptionId) {
         self.has_unflushed = true;
         self.failures.retain(|failure| failure.id != id);
@@ -244,7 +258,8 @@ impl ChannelState {
         }
     }
 
-    /// Requeues the unsettled messages that came by `basic.get` or to a cancelled consumer, if the channel also has a running consumer. Returns whether there were any.
+    /// Requeues the unsettled messages that came by `basic.get` or to a cancelled consumer, if the
+    /// channel also has a running consumer. Returns whether there were any.
     pub(super) fn requeue_ownerless_deliveries(&mut self) -> bool {
         let is_consumer = |subscription: &SubscriptionState| {
             !subscription.is_basic_get() && !subscription.is_stopped()
@@ -278,7 +293,8 @@ impl ChannelState {
         }
     }
 
-    /// Sets the prefetch count or the credit of a subscription. `phase` says whether it only drains what is ready now. A stopped subscription stays as it is.
+    /// Sets the prefetch count or the credit of a subscription. `phase` says whether it only drains
+    /// what is ready now. A stopped subscription stays as it is.
     pub(super) fn set_flow_control(
         &mut self,
         id: SubscriptionId,
@@ -309,7 +325,9 @@ impl ChannelState {
         self.set_flow_control(id, FlowControl::Credit(1), Phase::Draining);
     }
 
-    /// Completes a `basic.get` with its message, if any, and the number of messages that wait after it. `None` until every partition has responded. The other partitions' messages go back to the queue.
+    /// Completes a `basic.get` with its message, if any, and the number of messages that wait after
+    /// it. `None` until every partition has responded. The other partitions' messages go back to
+    /// the queue.
     pub(super) fn try_complete_get(
         &mut self,
         id: SubscriptionId,
@@ -343,7 +361,8 @@ impl ChannelState {
         Some(Ok(delivery.map(|delivery| (delivery, available - 1))))
     }
 
-    /// Takes the oldest message from a subscription's buffer, gives it the next delivery tag, and tracks it until it is settled. `None` if the buffer is empty.
+    /// Takes the oldest message from a subscription's buffer, gives it the next delivery tag, and
+    /// tracks it until it is settled. `None` if the buffer is empty.
     fn take_delivery(&mut self, id: SubscriptionId, now: Duration) -> Option<Delivery> {
         let subscription = self.subscriptions.get_mut(&id)?;
         let entry = subscription.pop_buffered()?;
@@ -416,7 +435,8 @@ impl ChannelState {
         })
     }
 
-    /// Returns the next event for the client: a delivery, a completed drain, or the end of a subscription. Failures come first, and then the subscriptions are served round robin.
+    /// Returns the next event for the client: a delivery, a completed drain, or the end of a
+    /// subscription. Failures come first, and then the subscriptions are served round robin.
     pub(super) fn next_event(&mut self, now: Duration) -> Option<ReceiverEvent> {
         if let Some(FailedSubscription { id, error }) = self.failures.pop() {
             return Some(ReceiverEvent::Ended(id, error));
@@ -448,7 +468,8 @@ impl ChannelState {
                     self.pollable.push_back(id);
                 }
                 let delivery = self.take_delivery(id, now);
-                // Free shared prefetch is announced late, because a waiting message usually uses it up. One without acknowledgement does not.
+                // Free shared prefetch is announced late, because a waiting message usually uses it
+                // up. One without acknowledgement does not.
                 if self.is_prefetch_full() || !needs_acks {
                     self.advance_prefetch_waiters();
                     self.notify_if_prefetch_changed();
@@ -489,7 +510,9 @@ impl ChannelState {
         None
     }
 
-    /// Resumes each paused subscription that can deliver again, so that it asks for messages. A subscription is paused when it has given its buffered messages back because its client did not take them.
+    /// Resumes each paused subscription that can deliver again, so that it asks for messages. A
+    /// subscription is paused when it has given its buffered messages back because its client did
+    /// not take them.
     fn resume_paused(&mut self) {
         let is_prefetch_full = self.is_prefetch_full();
         self.paused.retain(|id| {
@@ -511,7 +534,8 @@ impl ChannelState {
         });
     }
 
-    /// Pauses the subscriptions that have had buffered messages since the last call, and have delivered none. Their messages go back to the queue, for other consumers.
+    /// Pauses the subscriptions that have had buffered messages since the last call, and have
+    /// delivered none. Their messages go back to the queue, for other consumers.
     pub(super) fn pause_stalled_subscriptions(&mut self) {
         // A queue without a leader must not keep the shared prefetch from the others.
         self.pop_prefetch_waiter();
@@ -545,7 +569,8 @@ impl ChannelState {
         self.unsettled.len() > 0
     }
 
-    /// Returns the acknowledgement timeout that an unsettled delivery has exceeded, if there is one. `default` applies to queues that set none.
+    /// Returns the acknowledgement timeout that an unsettled delivery has exceeded, if there is
+    /// one. `default` applies to queues that set none.
     pub(super) fn exceeded_ack_timeout(
         &self,
         now: Duration,
@@ -585,7 +610,8 @@ impl ChannelState {
             .map(|deliveries| deliveries.subscription)
     }
 
-    /// Settles the deliveries with these tags, of the subscription `only_subscription` or of all. The next updates tell the dispatchers.
+    /// Settles the deliveries with these tags, of the subscription `only_subscription` or of all.
+    /// The next updates tell the dispatchers.
     pub(super) fn settle(
         &mut self,
         tags: RangeInclusive<u64>,
@@ -651,7 +677,8 @@ impl ChannelState {
         }
     }
 
-    /// Whether an unsettled delivery with one of these tags, of the subscription `only_subscription` or of any, has lost its dispatcher for good.
+    /// Whether an unsettled delivery with one of these tags, of the subscription
+    /// `only_subscription` or of any, has lost its dispatcher for good.
     pub(super) fn has_disconnected_delivery(
         &self,
         tags: &RangeInclusive<u64>,

@@ -1,7 +1,8 @@
 //! The state of one subscription, and of each partition that it reads. No I/O happens here.
 //!
-//! The channel's lock guards all of it. A subscription holds the messages that its client has not got yet, and works out the
-//! updates for its dispatchers. The deliveries that the client holds are in the channel's state.
+//! The channel's lock guards all of it. A subscription holds the messages that its client has not
+//! got yet, and works out the updates for its dispatchers. The deliveries that the client holds are
+//! in the channel's state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub(super) struct SubscriptionState {
     pub unsent_count: u32,
     /// The subscription is in the channel's queue of those that may have an event.
     pub is_pollable: bool,
-    /// The channel knows of the subscription. Before that, a failure is the result of `subscribe`, not an event.
+    /// The channel knows of the subscription. Before that, a failure is the result of `subscribe`,
+    /// not an event.
     pub is_established: bool,
 }
 
@@ -80,9 +82,11 @@ pub(super) enum FlowState {
     Flowing,
     /// The buffer had messages at the last check for stalls, and none was delivered since.
     Stalled,
-    /// The subscription has given its messages back, and asks for none until it can deliver one. Its buffer stays empty.
+    /// The subscription has given its messages back, and asks for none until it can deliver one.
+    /// Its buffer stays empty.
     Paused,
-    /// The subscription has the channel's shared prefetch to itself, until it has drained its queue once.
+    /// The subscription has the channel's shared prefetch to itself, until it has drained its queue
+    /// once.
     OwnsSharedPrefetch,
 }
 
@@ -146,7 +150,8 @@ impl BufferedMessage {
 }
 
 impl PartitionState {
-    /// Queues a settlement for the next update. Consecutive messages with one outcome share an entry.
+    /// Queues a settlement for the next update. Consecutive messages with one outcome share an
+    /// entry.
     pub(super) fn queue_settlement(&mut self, range: DeliveredRange, outcome: Outcome) {
         let is_merged = self
             .settlements
@@ -274,7 +279,8 @@ impl SubscriptionState {
             )
     }
 
-    /// Whether the subscription is stopped and has no open delivery, so that its consumers can leave their dispatchers.
+    /// Whether the subscription is stopped and has no open delivery, so that its consumers can
+    /// leave their dispatchers.
     pub(super) fn is_leaving(&self) -> bool {
         self.is_stopped() && self.unsettled_count == 0 && self.unsent_count == 0
     }
@@ -298,7 +304,8 @@ impl SubscriptionState {
         self.phase == Phase::Draining && !will_resume && self.has_received_all()
     }
 
-    /// Whether the dispatchers have confirmed all settlements, and the cancellation if there is one.
+    /// Whether the dispatchers have confirmed all settlements, and the cancellation if there is
+    /// one.
     pub(super) fn is_flushed(&self) -> bool {
         let is_ending = self.is_stopped() && (self.is_leaving() || !self.has_received_all());
         !is_ending && self.partitions.iter().all(PartitionState::is_flushed)
@@ -330,7 +337,8 @@ impl SubscriptionState {
         Poll::Pending
     }
 
-    /// Takes the oldest message from the buffer, and wakes the partition tasks, which may now ask for more.
+    /// Takes the oldest message from the buffer, and wakes the partition tasks, which may now ask
+    /// for more.
     pub(super) fn pop_buffered(&mut self) -> Option<BufferedMessage> {
         let entry = self.buffer.pop_front()?;
         self.buffer_bytes -= entry.dispatched.record.len();
@@ -353,7 +361,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Changes the flow state, and tells the dispatchers. A paused subscription gives its buffered messages back.
+    /// Changes the flow state, and tells the dispatchers. A paused subscription gives its buffered
+    /// messages back.
     pub(super) fn set_flow_state(&mut self, flow_state: FlowState) {
         self.flow_state = flow_state;
         if self.is_paused() {
@@ -362,7 +371,8 @@ impl SubscriptionState {
         self.resend_limits();
     }
 
-    /// Makes every partition send its dispatcher an update with its current credit, and with a drain if one is needed.
+    /// Makes every partition send its dispatcher an update with its current credit, and with a
+    /// drain if one is needed.
     pub(super) fn resend_limits(&mut self) {
         let needs_drain = self.needs_drain();
         for partition in &mut self.partitions {
@@ -374,7 +384,9 @@ impl SubscriptionState {
         self.wake_tasks();
     }
 
-    /// Returns how many more messages the dispatcher of a partition may send, given the prefetch count or the credit, and the messages that are buffered already. `shared_prefetch` is this subscription's part of the channel's prefetch.
+    /// Returns how many more messages the dispatcher of a partition may send, given the prefetch
+    /// count or the credit, and the messages that are buffered already. `shared_prefetch` is this
+    /// subscription's part of the channel's prefetch.
     fn available_credit(&self, partition: &PartitionState, shared_prefetch: Option<u32>) -> u32 {
         let window = DELIVERY_WINDOW.saturating_sub(partition.buffered_count);
         let allowed = match self.flow_control {
@@ -394,7 +406,9 @@ impl SubscriptionState {
         allowed.min(window)
     }
 
-    /// Returns the update that the partition at `index` has to send to its dispatcher: its settlements, its send limit, and any drain, cancellation or sync. An update without a response is returned again. `None` if there is nothing to say.
+    /// Returns the update that the partition at `index` has to send to its dispatcher: its
+    /// settlements, its send limit, and any drain, cancellation or sync. An update without a
+    /// response is returned again. `None` if there is nothing to say.
     pub(super) fn next_update(
         &mut self,
         index: usize,

@@ -17,15 +17,16 @@ use crate::stomp::headers::{arguments_of, properties_of};
 use crate::stomp::limits::DECLARED_MAX;
 
 impl Session {
-    /// Whether a frame can use the queue `name` without declaring it: the queue exists, and the frame has no arguments or they were
-    /// checked before.
+    /// Whether a frame can use the queue `name` without declaring it: the queue exists, and the
+    /// frame has no arguments or they were checked before.
     fn is_declared(&self, name: &str, frame: &Frame<'_>) -> Result<bool, Error> {
         Ok(self.connection.has_queue(name)
             && (self.declared_queues.contains(name)
                 || arguments_of(frame)?.table().encoded().is_empty()))
     }
 
-    /// Declares a queue with the flags and arguments in the headers of a STOMP frame. Does nothing if the queue exists and those arguments need no check.
+    /// Declares a queue with the flags and arguments in the headers of a STOMP frame. Does nothing
+    /// if the queue exists and those arguments need no check.
     pub(super) async fn declare_queue_if_needed(
         &mut self,
         name: &str,
@@ -65,7 +66,8 @@ impl Session {
         })
     }
 
-    /// Whether all queues that a SEND needs exist already: its destination, and a reply queue for a temporary `reply-to`.
+    /// Whether all queues that a SEND needs exist already: its destination, and a reply queue for a
+    /// temporary `reply-to`.
     pub(super) fn has_queues_for_send(&self, frame: &Frame<'_>) -> Result<bool, Error> {
         let has_queue = if let Destination::Queue(name) = parse_destination(frame)? {
             self.is_declared(&name, frame)?
@@ -75,7 +77,8 @@ impl Session {
         Ok(has_queue && self.missing_reply_queue(frame).is_none())
     }
 
-    /// Declares the queues that a SEND needs: its destination, and a subscribed reply queue for a temporary `reply-to`.
+    /// Declares the queues that a SEND needs: its destination, and a subscribed reply queue for a
+    /// temporary `reply-to`.
     pub(super) async fn declare_queues_for_send(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         if let Destination::Queue(name) = parse_destination(frame)? {
             self.declare_queue_if_needed(&name, frame).await?;
@@ -141,7 +144,9 @@ impl Session {
         Ok(())
     }
 
-    /// Stores the sent messages, and sends each receipt once the messages before it are stored. Ready once all are stored. A rejected message fails the session, with the receipt id of its frame.
+    /// Stores the sent messages, and sends each receipt once the messages before it are stored.
+    /// Ready once all are stored. A rejected message fails the session, with the receipt id of its
+    /// frame.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         while let Poll::Ready(PublishProgress {
             last_sequence,

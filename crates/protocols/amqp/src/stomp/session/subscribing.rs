@@ -24,7 +24,8 @@ fn is_durable(frame: &Frame<'_>) -> bool {
         == Some(true)
 }
 
-/// Derives the queue name of a durable subscription. Every connection finds it by the same id and destination.
+/// Derives the queue name of a durable subscription. Every connection finds it by the same id and
+/// destination.
 fn durable_queue_name(id: &str, exchange: &str, key: &str) -> String {
     let digest = ScramHash::Sha256.sign(
         &Secret::new(id),
@@ -33,7 +34,8 @@ fn durable_queue_name(id: &str, exchange: &str, key: &str) -> String {
     format!("stomp-subscription-{}", hex::encode(&digest.expose()[..16]))
 }
 
-/// Parses the header `x-stream-offset`, which says where a consumer of a stream queue begins. `None` if it is absent.
+/// Parses the header `x-stream-offset`, which says where a consumer of a stream queue begins.
+/// `None` if it is absent.
 fn parse_stream_offset(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
     let Some(text) = frame.header("x-stream-offset") else {
         return Ok(None);
@@ -55,7 +57,8 @@ fn parse_stream_offset(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> 
 }
 
 impl Session {
-    /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and starts to consume from it.
+    /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and
+    /// starts to consume from it.
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let destination = parse_destination(frame)?;
         let id = frame.header("id");
@@ -122,7 +125,8 @@ impl Session {
         Ok(())
     }
 
-    /// Declares the queue of a STOMP subscription to an exchange, binds it with `key`, and returns its name. Without `x-queue-name` or a durable id, the queue is a server-named exclusive one.
+    /// Declares the queue of a STOMP subscription to an exchange, binds it with `key`, and returns
+    /// its name. Without `x-queue-name` or a durable id, the queue is a server-named exclusive one.
     async fn declare_and_bind_queue(
         &self,
         frame: &Frame<'_>,
@@ -177,7 +181,8 @@ impl Session {
         Ok(name.clone())
     }
 
-    /// Handles `UNSUBSCRIBE`. The queue of a durable subscription is deleted only if this frame is marked as durable too.
+    /// Handles `UNSUBSCRIBE`. The queue of a durable subscription is deleted only if this frame is
+    /// marked as durable too.
     pub(super) async fn unsubscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let name = frame.header("id").or(frame.header("destination"));
         let name = name.ok_or_else(|| {
@@ -204,7 +209,8 @@ impl Session {
             self.ended_subscriptions.push(subscription);
         }
 
-        // Each check scans all open messages, so a long list is pruned only when its length is a power of two.
+        // Each check scans all open messages, so a long list is pruned only when its length is a
+        // power of two.
         if self.ended_subscriptions.len().is_power_of_two() {
             self.ended_subscriptions
                 .retain(|ended| !self.receiver.unsettled_tags(*ended).is_empty());
@@ -219,7 +225,8 @@ impl Session {
         Ok(())
     }
 
-    /// Translates a STOMP ACK or NACK to a settlement. With `ack:client` it covers all earlier messages of the subscription too. It has no effect on a message that is settled already.
+    /// Translates a STOMP ACK or NACK to a settlement. With `ack:client` it covers all earlier
+    /// messages of the subscription too. It has no effect on a message that is settled already.
     pub(super) fn parse_settlement(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
         // STOMP 1.2 has renamed the header. The other name is accepted too.
         let (id_header, fallback_header) = if self.version == Version::V12 {
@@ -267,7 +274,8 @@ impl Session {
         })
     }
 
-    /// Writes MESSAGE frames while the output accepts more. Fails if a subscription has ended, or an acknowledgement has timed out.
+    /// Writes MESSAGE frames while the output accepts more. Fails if a subscription has ended, or
+    /// an acknowledgement has timed out.
     pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
         while self.writer.has_send_capacity(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
@@ -319,7 +327,8 @@ impl Session {
                 frame.header("ack", &id);
             }
 
-            // For a message of the default exchange, the destination names only the queue. So a different key needs its own header.
+            // For a message of the default exchange, the destination names only the queue. So a
+            // different key needs its own header.
             if message.exchange.is_empty()
                 && message.key != queue
                 && message

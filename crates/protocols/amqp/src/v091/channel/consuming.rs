@@ -22,7 +22,8 @@ const BASIC_GET_OK: MethodId = (60, 71);
 const BASIC_GET_EMPTY: MethodId = (60, 72);
 
 impl Channel {
-    /// Performs `basic.qos`, `consume`, `cancel`, `get` or `recover`. `response_id` is `None` with `no-wait`.
+    /// Performs `basic.qos`, `consume`, `cancel`, `get` or `recover`. `response_id` is `None` with
+    /// `no-wait`.
     pub(super) async fn handle_consumer_method(
         &mut self,
         method: Method<'_>,
@@ -111,7 +112,8 @@ impl Channel {
         format!("amq.ctag-{}", broker::security::random_text(env))
     }
 
-    /// Handles `basic.recover`: requeues all unsettled messages but those that the open transaction has settled.
+    /// Handles `basic.recover`: requeues all unsettled messages but those that the open transaction
+    /// has settled.
     fn recover(&mut self) {
         let mut settled_ranges = match &self.mode {
             ChannelMode::Transactions(transaction) => Vec::from_iter(
@@ -137,7 +139,8 @@ impl Channel {
             .settle(next_tag..=u64::MAX, Outcome::Requeue, None);
     }
 
-    /// Sets the prefetch count for new consumers, and for running ones if the client relies on that.
+    /// Sets the prefetch count for new consumers, and for running ones if the client relies on
+    /// that.
     fn set_consumer_prefetch(&mut self, count: u16) {
         self.prefetch = count;
         if self.setup.qos_applies_to_running_consumers {
@@ -148,7 +151,8 @@ impl Channel {
         }
     }
 
-    /// Subscribes to a queue, or to RabbitMQ's direct replies, with the arguments of `basic.consume`.
+    /// Subscribes to a queue, or to RabbitMQ's direct replies, with the arguments of
+    /// `basic.consume`.
     async fn subscribe(
         &mut self,
         queue: &str,
@@ -187,7 +191,8 @@ impl Channel {
             .await?)
     }
 
-    /// Handles `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the commit.
+    /// Handles `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the
+    /// commit.
     pub(super) fn handle_settlement(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         let (tag, is_multiple, outcome) = match *method {
             Method::Ack { tag, is_multiple } => (tag, is_multiple, Outcome::Accept),
@@ -235,7 +240,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Writes deliveries and consumer cancellations while the output accepts more. Fails if an acknowledgement has timed out.
+    /// Writes deliveries and consumer cancellations while the output accepts more. Fails if an
+    /// acknowledgement has timed out.
     pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
         while self.setup.writer.has_send_capacity(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
@@ -269,7 +275,8 @@ impl Channel {
         Ok(self.receiver.poll_timers(context)?)
     }
 
-    /// Writes a message as the method `id`: `basic.deliver`, which begins with `consumer_tag`, or `basic.get-ok`, which ends with `message_count`. Exactly one of the two is given.
+    /// Writes a message as the method `id`: `basic.deliver`, which begins with `consumer_tag`, or
+    /// `basic.get-ok`, which ends with `message_count`. Exactly one of the two is given.
     fn send_delivery(
         &self,
         delivery: &Delivery,
@@ -327,7 +334,8 @@ impl Channel {
     }
 }
 
-/// Encodes a message's properties with `x-delivery-count`, by which quorum queues say how often a message came back.
+/// Encodes a message's properties with `x-delivery-count`, by which quorum queues say how often a
+/// message came back.
 fn with_delivery_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     const NAME: &[u8] = b"x-delivery-count";
     let properties = message.parsed_properties();

@@ -12,8 +12,8 @@ use crate::session::connection::{BindingChange, DeleteConditions, NewExchange, N
 use crate::v091::codec::{Field, Method, MethodId};
 use crate::v091::exception::Exception;
 
-/// Removes line breaks from a name, as RabbitMQ does in these methods. An earlier release of Walser has kept them, so the name stays as it
-/// is if something with that name `exists`.
+/// Removes line breaks from a name, as RabbitMQ does in these methods. An earlier release of Walser
+/// has kept them, so the name stays as it is if something with that name `exists`.
 fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str> {
     if name.contains(['\r', '\n']) && !exists() {
         name.replace(['\r', '\n'], "").into()
@@ -35,7 +35,8 @@ impl Channel {
         without_line_breaks(name, || self.setup.connection.has_queue(name))
     }
 
-    /// Removes line breaks from the name of an exchange, unless an exchange with exactly that name exists.
+    /// Removes line breaks from the name of an exchange, unless an exchange with exactly that name
+    /// exists.
     fn normalize_exchange_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
         let connection = &self.setup.connection;
         without_line_breaks(name, || {
@@ -49,7 +50,8 @@ impl Channel {
         })
     }
 
-    /// Performs a method that declares, binds, purges or deletes a queue or an exchange. `response_id` is `None` with `no-wait`.
+    /// Performs a method that declares, binds, purges or deletes a queue or an exchange.
+    /// `response_id` is `None` with `no-wait`.
     pub(super) async fn handle_topology_method(
         &mut self,
         method: Method<'_>,
@@ -109,7 +111,8 @@ impl Channel {
             } => {
                 let name = self.resolve_queue_name(&self.normalize_queue_name(queue))?;
                 let source = self.normalize_exchange_name(source);
-                // If both are empty, the standard uses the last declared queue, with its name as the key.
+                // If both are empty, the standard uses the last declared queue, with its name as
+                // the key.
                 let key = if queue.is_empty() && key.is_empty() {
                     &name
                 } else {
@@ -158,7 +161,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Handles `queue.declare`, and responds with the queue's name and its numbers of ready messages and consumers. With `is_passive`, it only looks the queue up.
+    /// Handles `queue.declare`, and responds with the queue's name and its numbers of ready
+    /// messages and consumers. With `is_passive`, it only looks the queue up.
     async fn declare_queue(
         &mut self,
         new_queue: NewQueue<'_>,

@@ -10,7 +10,8 @@ use crate::v091::exception::{Exception, ReplyCode};
 
 pub(super) enum ChannelMode {
     Plain,
-    /// Publisher confirms are on. `base_sequence` is the publisher's sequence number of the last message before that, and `confirmed_sequence` that of the last confirmed one.
+    /// Publisher confirms are on. `base_sequence` is the publisher's sequence number of the last
+    /// message before that, and `confirmed_sequence` that of the last confirmed one.
     Confirms {
         base_sequence: u64,
         confirmed_sequence: u64,

@@ -24,7 +24,8 @@ const NO_ROUTE: u16 = 312;
 const REPLY_TO_OR_USER_ID_FLAGS: u16 = 0x0210;
 
 impl Channel {
-    /// Handles `basic.publish`: publishes a message, or adds it to the open transaction. A mandatory message that no queue gets is returned to the client.
+    /// Handles `basic.publish`: publishes a message, or adds it to the open transaction. A
+    /// mandatory message that no queue gets is returned to the client.
     pub(super) fn handle_publish(
         &mut self,
         method: Bytes,
@@ -50,7 +51,9 @@ impl Channel {
         Ok(())
     }
 
-    /// Parses and checks the frames of `basic.publish`. Returns the message, and whether it is mandatory. A `reply-to` that asks for RabbitMQ's direct replies is replaced with the address of this channel's reply consumer.
+    /// Parses and checks the frames of `basic.publish`. Returns the message, and whether it is
+    /// mandatory. A `reply-to` that asks for RabbitMQ's direct replies is replaced with the address
+    /// of this channel's reply consumer.
     fn parse_publish<'a>(
         &self,
         [method, properties, body]: &'a [Bytes; 3],
@@ -129,7 +132,8 @@ impl Channel {
                 self.channel_number,
                 self.setup.frame_bytes_max,
                 &message.properties,
-                // A copy counts as an unsent response, so a client that reads none is not read either.
+                // A copy counts as an unsent response, so a client that reads none is not read
+                // either.
                 message.body,
                 None,
             );
@@ -149,7 +153,8 @@ impl Channel {
         }
     }
 
-    /// Waits until all published messages are stored, or until they have to wait for free disk space.
+    /// Waits until all published messages are stored, or until they have to wait for free disk
+    /// space.
     pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), Exception> {
         poll_fn(|context| match self.poll_stored(context) {
             Poll::Pending if self.publisher.is_waiting_for_disk() => Poll::Ready(Ok(())),
@@ -162,8 +167,9 @@ impl Channel {
         poll_fn(|context| self.poll_stored(context)).await
     }
 
-    /// Confirms stored messages with `basic.ack`, and rejected ones with `basic.nack`. The client's tags count from when it has turned confirms on.
-    /// Without confirms, an error ends the channel or the connection.
+    /// Confirms stored messages with `basic.ack`, and rejected ones with `basic.nack`. The client's
+    /// tags count from when it has turned confirms on. Without confirms, an error ends the channel
+    /// or the connection.
     fn send_confirms(&mut self, progress: PublishProgress) -> Result<(), Exception> {
         let PublishProgress {
             last_sequence,
@@ -232,7 +238,8 @@ impl Channel {
         )
     }
 
-    /// Performs `confirm.select`, `tx.select`, `tx.commit` or `tx.rollback`, once all earlier messages are stored.
+    /// Performs `confirm.select`, `tx.select`, `tx.commit` or `tx.rollback`, once all earlier
+    /// messages are stored.
     pub(super) async fn change_mode(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         self.flush_messages().await?;
         let reject = |text| Err(ReplyCode::PRECONDITION_FAILED.exception(text));
@@ -260,7 +267,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Commits the open transaction and opens the next. Then returns the mandatory messages that no queue has got.
+    /// Commits the open transaction and opens the next. Then returns the mandatory messages that no
+    /// queue has got.
     async fn commit(&mut self) -> Result<(), Exception> {
         let ChannelMode::Transactions(transaction) = self.begin_transaction() else {
             return Ok(());
@@ -284,7 +292,8 @@ impl Channel {
 
         let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
-            // A client that gets `commit-ok` without its returns would take those messages for stored.
+            // A client that gets `commit-ok` without its returns would take those messages for
+            // stored.
             ReplyCode::CONNECTION_FORCED.ensure(
                 self.setup.writer.wait_for_capacity().await,
                 "the connection ends before the returns of a commit",

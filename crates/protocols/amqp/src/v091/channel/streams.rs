@@ -1,4 +1,5 @@
-//! What a stream queue demands of its consumers, and the methods that it rejects. The texts are RabbitMQ's.
+//! What a stream queue demands of its consumers, and the methods that it rejects. The texts are
+//! RabbitMQ's.
 
 use broker::access::Action;
 use broker::topology::Name;
@@ -11,7 +12,8 @@ use crate::v091::exception::{Exception, ReplyCode};
 const OFFSET_ARGUMENT: &str = "x-stream-offset";
 const FILTER_ARGUMENT: &str = "x-stream-filter";
 
-/// Parses `x-stream-offset` from the arguments of a consumer of the queue `name`. `None` if it is absent.
+/// Parses `x-stream-offset` from the arguments of a consumer of the queue `name`. `None` if it is
+/// absent.
 fn parse_stream_offset(
     arguments: Table<'_>,
     name: &Name,
@@ -31,7 +33,8 @@ fn parse_stream_offset(
     Ok(start)
 }
 
-/// Reads the stream filter from the arguments of a consumer. `x-stream-filter` is one string, or a list of strings.
+/// Reads the stream filter from the arguments of a consumer. `x-stream-filter` is one string, or a
+/// list of strings.
 fn parse_stream_filter(arguments: Table<'_>) -> Option<StreamFilter> {
     let filter = arguments.get(FILTER_ARGUMENT)?;
     let texts = filter.items().chain([filter]).filter_map(Value::as_text);
@@ -60,8 +63,8 @@ impl Channel {
         )
     }
 
-    /// Adds the start offset and the filter in `arguments` to a new consumer's options. Fails if the consumer breaks a restriction of
-    /// stream queues.
+    /// Adds the start offset and the filter in `arguments` to a new consumer's options. Fails if
+    /// the consumer breaks a restriction of stream queues.
     pub(super) fn with_stream_options(
         &self,
         name: &str,

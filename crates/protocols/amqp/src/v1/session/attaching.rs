@@ -37,7 +37,8 @@ pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<
         .map(|[_, value]| value.without_descriptor())
 }
 
-/// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the source has none.
+/// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the
+/// source has none.
 fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, AmqpError> {
     let start = match source
         .field(terminus::SOURCE_FILTERS)
@@ -59,7 +60,8 @@ fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, AmqpEr
     })
 }
 
-/// Builds the node's copy of a client's terminus (a link's source or target, as `code` says), for the response to `attach`. It has this `address`, and only the filters that the node applies.
+/// Builds the node's copy of a client's terminus (a link's source or target, as `code` says), for
+/// the response to `attach`. It has this `address`, and only the filters that the node applies.
 fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<'a> {
     let mut fields: Vec<_> = (0..=if code == SOURCE {
         terminus::SOURCE_CAPABILITIES
@@ -87,7 +89,8 @@ fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) 
 }
 
 impl Session {
-    /// Handles AMQP 1.0's `attach`: sets the link up, and responds. A rejected link is attached without a terminus and then detached, as the standard demands.
+    /// Handles AMQP 1.0's `attach`: sets the link up, and responds. A rejected link is attached
+    /// without a terminus and then detached, as the standard demands.
     pub(super) async fn handle_attach(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         let handle = required_field(frame, attach::HANDLE)?;
         let client_receives = frame.field(attach::IS_RECEIVER).is_true();
@@ -112,7 +115,8 @@ impl Session {
             Ok(address) => (address, None),
             Err(cause) => (None, Some(cause.propagate_if_fatal()?)),
         };
-        // A client that looks a durable subscription up sends no source, and gets this one: fully durable, and never expiring.
+        // A client that looks a durable subscription up sends no source, and gets this one: fully
+        // durable, and never expiring.
         let durable_source = Value::composite(
             SOURCE,
             [Value::Null, Value::uint(2), Value::Symbol("never")],
@@ -227,7 +231,9 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the address of a terminus (a link's source or target). For a dynamic one, the node chooses it: a new exclusive queue, which is deleted with `link`, or with `is_topic` a random topic name.
+    /// Returns the address of a terminus (a link's source or target). For a dynamic one, the node
+    /// chooses it: a new exclusive queue, which is deleted with `link`, or with `is_topic` a random
+    /// topic name.
     async fn resolve_terminus_address(
         &self,
         terminus: &Value<'_>,
@@ -259,7 +265,8 @@ impl Session {
         ))
     }
 
-    /// Declares the durable queue for a bare JMS name, unless it exists. A temporary queue (`amq.…`) that is gone stays gone.
+    /// Declares the durable queue for a bare JMS name, unless it exists. A temporary queue
+    /// (`amq.…`) that is gone stays gone.
     pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), AmqpError> {
         let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
@@ -274,7 +281,9 @@ impl Session {
         Ok(())
     }
 
-    /// Sets up a link on which the client sends, and checks its permission. Returns the link's address. That is `None` for a transaction coordinator, and if each message has its own address.
+    /// Sets up a link on which the client sends, and checks its permission. Returns the link's
+    /// address. That is `None` for a transaction coordinator, and if each message has its own
+    /// address.
     async fn attach_target(
         &mut self,
         frame: &Value<'_>,
@@ -329,7 +338,8 @@ impl Session {
         Ok(address_text)
     }
 
-    /// Sets up a link on which the client receives, and subscribes to its queue. For a topic or an exchange, it first declares and binds that queue. Returns the link's address.
+    /// Sets up a link on which the client receives, and subscribes to its queue. For a topic or an
+    /// exchange, it first declares and binds that queue. Returns the link's address.
     async fn attach_source(
         &mut self,
         frame: &Value<'_>,
@@ -414,7 +424,8 @@ impl Session {
         Ok(Some(address_text))
     }
 
-    /// Handles AMQP 1.0's `detach`: requeues the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is closed.
+    /// Handles AMQP 1.0's `detach`: requeues the link's unsettled messages, and deletes its
+    /// temporary queue, or its durable one if the link is closed.
     pub(super) async fn handle_detach(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         let handle = required_field(frame, detach::HANDLE)?;
         let is_closed = frame.field(detach::CLOSED).is_true();

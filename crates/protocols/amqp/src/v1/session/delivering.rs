@@ -21,19 +21,22 @@ use crate::v1::types::Value;
 /// The most bytes of a frame before its payload.
 const TRANSFER_HEADER_BYTES_MAX: usize = 64;
 
-/// Converts a delivery tag, which counts from 1, to AMQP 1.0's delivery id, which counts from 0 and wraps.
+/// Converts a delivery tag, which counts from 1, to AMQP 1.0's delivery id, which counts from 0 and
+/// wraps.
 fn delivery_id(tag: u64) -> u32 {
     u32::try_from(tag.wrapping_sub(1) & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-/// How much of a window or a credit is left, if the client has `allowed` so many from `base` on and the sender is at `count`. The numbers
-/// wrap, so a `count` that is more than half of the range ahead is really behind `base`.
+/// How much of a window or a credit is left, if the client has `allowed` so many from `base` on and
+/// the sender is at `count`. The numbers wrap, so a `count` that is more than half of the range
+/// ahead is really behind `base`.
 fn remaining_credit(base: u32, allowed: u32, count: u32) -> u32 {
     allowed.saturating_sub(count.wrapping_sub(base).cast_signed().max(0).unsigned_abs())
 }
 
 impl Session {
-    /// Handles a `flow` frame, which sets the client's session window, and perhaps the credit of a link on which it receives.
+    /// Handles a `flow` frame, which sets the client's session window, and perhaps the credit of a
+    /// link on which it receives.
     pub(super) fn handle_flow(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         self.remote_incoming_window = remaining_credit(
             frame.field(flow::NEXT_INCOMING_ID).number().unwrap_or(0),
@@ -83,7 +86,8 @@ impl Session {
         self.send_flow(Some(handle), FlowKind::DrainComplete);
     }
 
-    /// Handles a `disposition` frame, with which the client settles a range of its deliveries, perhaps within a transaction.
+    /// Handles a `disposition` frame, with which the client settles a range of its deliveries,
+    /// perhaps within a transaction.
     pub(super) fn handle_disposition(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         // A sender only confirms what the node has settled.
         if !frame.field(disposition::IS_RECEIVER).is_true() {
@@ -149,7 +153,8 @@ impl Session {
         Ok(())
     }
 
-    /// Writes transfer frames while the client's session window and the output accept more. Responses of `/management` go before messages.
+    /// Writes transfer frames while the client's session window and the output accept more.
+    /// Responses of `/management` go before messages.
     pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), AmqpError> {
         while self.remote_incoming_window > 0 && self.setup.writer.has_send_capacity(context) {
             if self.outgoing_transfer.is_some() || self.start_management_response() {
@@ -187,7 +192,8 @@ impl Session {
         Ok(())
     }
 
-    /// Charges a delivery to its link's credit, and encodes it for [`Session::send_transfer_frame`].
+    /// Charges a delivery to its link's credit, and encodes it for
+    /// [`Session::send_transfer_frame`].
     fn start_transfer(&mut self, delivery: &Delivery) {
         let Some(&handle) = self.handles_by_subscription.get(&delivery.subscription) else {
             return;
@@ -225,7 +231,8 @@ impl Session {
         });
     }
 
-    /// Writes the next transfer frame of the message that is being sent, with as much of it as fits in one frame.
+    /// Writes the next transfer frame of the message that is being sent, with as much of it as fits
+    /// in one frame.
     fn send_transfer_frame(&mut self) {
         let Some(OutgoingTransfer {
             handle,

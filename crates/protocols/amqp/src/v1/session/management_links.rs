@@ -1,4 +1,5 @@
-//! The pair of links to `/management`: requests arrive on one, and their responses leave on the other.
+//! The pair of links to `/management`: requests arrive on one, and their responses leave on the
+//! other.
 
 use bytes::Bytes;
 
@@ -16,7 +17,8 @@ use crate::v1::types::Value;
 const TOO_MANY_WAITING: &str = "too many answers of /management wait for credit";
 
 impl Session {
-    /// Carries out a request to RabbitMQ's `/management` address, queues its response, and accepts or rejects the request's transfer.
+    /// Carries out a request to RabbitMQ's `/management` address, queues its response, and accepts
+    /// or rejects the request's transfer.
     pub(super) async fn handle_management_transfer(
         &mut self,
         transfer: &IncomingTransfer,
@@ -29,7 +31,9 @@ impl Session {
         Ok(())
     }
 
-    /// Carries out a request to RabbitMQ's `/management` address, and queues its response for the link that receives from there. Fails if there is no such link, or too many responses wait for credit.
+    /// Carries out a request to RabbitMQ's `/management` address, and queues its response for the
+    /// link that receives from there. Fails if there is no such link, or too many responses wait
+    /// for credit.
     async fn run_management_request(
         &mut self,
         message: &IncomingMessage<'_>,
@@ -39,7 +43,8 @@ impl Session {
             NOT_ALLOWED,
             "the session has no link that receives from /management",
         )?;
-        // Checked before the request has an effect. Only a longer response can still be rejected after it.
+        // Checked before the request has an effect. Only a longer response can still be rejected
+        // after it.
         let has_memory = self.setup.management_memory.available_permits() >= SECTIONS_BYTES_MAX;
         require(has_memory, LIMIT_EXCEEDED, TOO_MANY_WAITING)?;
         let (method, target) = message.management_request().ok_or_else(|| {
@@ -77,7 +82,8 @@ impl Session {
             .min()
     }
 
-    /// Makes the next response of `/management` the outgoing transfer, if its link has credit. Returns whether it did. Without such a link, all responses are dropped.
+    /// Makes the next response of `/management` the outgoing transfer, if its link has credit.
+    /// Returns whether it did. Without such a link, all responses are dropped.
     pub(super) fn start_management_response(&mut self) -> bool {
         if self.management_responses.is_empty() {
             return false;

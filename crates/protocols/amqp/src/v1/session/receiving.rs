@@ -45,7 +45,8 @@ pub(super) fn message_address(
     Address::parse(to, is_topic).map(Arc::new)
 }
 
-/// Converts an AMQP 1.0 message to the form that the broker routes and stores. Fails if its address is the bare name of a queue that does not exist, or that the client may not publish to.
+/// Converts an AMQP 1.0 message to the form that the broker routes and stores. Fails if its address
+/// is the bare name of a queue that does not exist, or that the client may not publish to.
 pub(super) fn to_broker_message<'a>(
     connection: &VhostConnection,
     address: &'a Address,
@@ -73,7 +74,9 @@ pub(super) fn to_broker_message<'a>(
 }
 
 impl Session {
-    /// Handles a transfer frame, whose payload is `part`. Returns the transfer and its message once the last frame has come. Renews the link's credit as needed, and detaches a link whose message exceeds a size limit.
+    /// Handles a transfer frame, whose payload is `part`. Returns the transfer and its message once
+    /// the last frame has come. Renews the link's credit as needed, and detaches a link whose
+    /// message exceeds a size limit.
     pub(super) fn assemble_transfer(
         &mut self,
         frame: &Value<'_>,
@@ -189,7 +192,8 @@ impl Session {
         Ok(complete)
     }
 
-    /// Handles a complete message if that needs no waiting. Returns false for a message to the transaction coordinator or `/management`, or to a queue that has to be declared first.
+    /// Handles a complete message if that needs no waiting. Returns false for a message to the
+    /// transaction coordinator or `/management`, or to a queue that has to be declared first.
     pub(super) fn try_handle_message(
         &mut self,
         transfer: &IncomingTransfer,
@@ -209,7 +213,8 @@ impl Session {
         Ok(true)
     }
 
-    /// Handles a message that has to wait, after all earlier ones are stored: one for the transaction coordinator or `/management`, or one whose queue has to be declared.
+    /// Handles a message that has to wait, after all earlier ones are stored: one for the
+    /// transaction coordinator or `/management`, or one whose queue has to be declared.
     pub(super) async fn handle_message_after_flush(
         &mut self,
         transfer: &IncomingTransfer,
@@ -241,14 +246,16 @@ impl Session {
         self.publish_or_enlist(transfer, payload, declare_result.and(parsed))
     }
 
-    /// Publishes a message, or adds it to its transaction. `parsed` has its address and its sections, or the reason for rejecting it.
+    /// Publishes a message, or adds it to its transaction. `parsed` has its address and its
+    /// sections, or the reason for rejecting it.
     fn publish_or_enlist(
         &mut self,
         transfer: &IncomingTransfer,
         payload: &[u8],
         parsed: Result<(Arc<Address>, IncomingMessage<'_>), AmqpError>,
     ) -> Result<(), AmqpError> {
-        // `Some` has the outcome to send now, and `None` means that it follows once the message is stored.
+        // `Some` has the outcome to send now, and `None` means that it follows once the message is
+        // stored.
         let outcome = parsed.and_then(|(address, message)| {
             let message = to_broker_message(&self.setup.connection, &address, &message)?;
             let Some(id) = transfer.transaction_id else {
@@ -291,7 +298,8 @@ impl Session {
         }
     }
 
-    /// Rejects a message, and marks its transaction for rollback. A message that the sender has settled cannot get an outcome, so its link is detached instead.
+    /// Rejects a message, and marks its transaction for rollback. A message that the sender has
+    /// settled cannot get an outcome, so its link is detached instead.
     pub(super) fn reject(&mut self, transfer: &IncomingTransfer, error: &AmqpError) {
         self.mark_rollback_only(transfer.transaction_id, &error.description);
         if transfer.is_settled {
@@ -315,7 +323,8 @@ impl Session {
         );
     }
 
-    /// Stores the published messages, and sends their outcomes. One `disposition` covers a run of consecutive accepted ones. Ready once all messages are stored.
+    /// Stores the published messages, and sends their outcomes. One `disposition` covers a run of
+    /// consecutive accepted ones. Ready once all messages are stored.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), AmqpError>> {
         while let Poll::Ready(PublishProgress {
             last_sequence,
@@ -370,7 +379,8 @@ impl Session {
         }
     }
 
-    /// Waits until all published messages are stored, or until they have to wait for free disk space.
+    /// Waits until all published messages are stored, or until they have to wait for free disk
+    /// space.
     pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), AmqpError> {
         poll_fn(|context| match self.poll_stored(context) {
             Poll::Pending if self.publisher.is_waiting_for_disk() => Poll::Ready(Ok(())),

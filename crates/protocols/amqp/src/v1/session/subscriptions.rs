@@ -1,4 +1,5 @@
-//! The subscriptions of JMS to a topic. Each is a queue that is bound to an exchange, with its selector in the binding.
+//! The subscriptions of JMS to a topic. Each is a queue that is bound to an exchange, with its
+//! selector in the binding.
 
 use std::sync::Arc;
 
@@ -18,7 +19,9 @@ use crate::v1::message::ORIGIN_HEADER;
 use crate::v1::types::{NO_LOCAL, Value};
 
 impl Session {
-    /// Returns the queue name for a `durable` or `shared` JMS subscription, which `kind` says. Qpid JMS appends a suffix to the link's name after a `|`, which is dropped. A global subscription belongs to no client id.
+    /// Returns the queue name for a `durable` or `shared` JMS subscription, which `kind` says. Qpid
+    /// JMS appends a suffix to the link's name after a `|`, which is dropped. A global subscription
+    /// belongs to no client id.
     fn subscription_queue_name(&self, frame: &Value<'_>, kind: &str, is_global: bool) -> String {
         let name = frame
             .field(attach::NAME)
@@ -37,7 +40,8 @@ impl Session {
         )
     }
 
-    /// Finds the queue of a durable JMS subscription by the link's name alone, and records it in `link`, so that closing the link deletes it. Returns the subscription's topic.
+    /// Finds the queue of a durable JMS subscription by the link's name alone, and records it in
+    /// `link`, so that closing the link deletes it. Returns the subscription's topic.
     pub(super) fn find_durable_subscription(
         &self,
         frame: &Value<'_>,
@@ -62,7 +66,9 @@ impl Session {
             .unwrap_or_default())
     }
 
-    /// Declares and binds the queue for a JMS subscription to a topic, and returns its name. The selector and `noLocal` move from `options` into the binding, so that the queue gets only matching messages.
+    /// Declares and binds the queue for a JMS subscription to a topic, and returns its name. The
+    /// selector and `noLocal` move from `options` into the binding, so that the queue gets only
+    /// matching messages.
     pub(super) async fn declare_subscription_queue(
         &self,
         frame: &Value<'_>,
@@ -125,7 +131,8 @@ impl Session {
         };
 
         let (mut queue, _) = connection.declare_queue(new_queue).await?;
-        // As JMS demands, a subscription begins anew with another topic or selector. An operator may have added bindings.
+        // As JMS demands, a subscription begins anew with another topic or selector. An operator
+        // may have added bindings.
         let requested_binding = (exchange, key, arguments.table().encoded());
         let bindings = connection.bindings_to(&queue);
         if !bindings.is_empty()

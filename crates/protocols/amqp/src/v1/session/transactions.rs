@@ -75,8 +75,8 @@ impl Session {
         })
     }
 
-    /// Marks a transaction as one that can only be rolled back, because one of its messages is lost. Clients need not wait for the outcome
-    /// of each message, so the commit has to tell them.
+    /// Marks a transaction as one that can only be rolled back, because one of its messages is
+    /// lost. Clients need not wait for the outcome of each message, so the commit has to tell them.
     pub(super) fn mark_rollback_only(&mut self, id: Option<u64>, reason: &str) {
         if let Some(transaction) = id.and_then(|id| self.transactions.get_mut(&id)) {
             transaction
@@ -85,7 +85,8 @@ impl Session {
         }
     }
 
-    /// Carries out a message to AMQP 1.0's transaction coordinator: `declare` begins a transaction, and `discharge` commits it or, with its `fail` flag, rolls it back.
+    /// Carries out a message to AMQP 1.0's transaction coordinator: `declare` begins a transaction,
+    /// and `discharge` commits it or, with its `fail` flag, rolls it back.
     pub(super) async fn handle_coordinator_message(
         &mut self,
         transfer: &IncomingTransfer,
@@ -169,7 +170,9 @@ impl Session {
         }
     }
 
-    /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because a coordinator can only respond with a commit or a rollback.
+    /// Commits a transaction, or requeues its settled messages and fails with a rollback. An
+    /// unknown outcome ends the connection, because a coordinator can only respond with a commit or
+    /// a rollback.
     async fn commit(&mut self, id: u64) -> Result<(), AmqpError> {
         let Transaction {
             messages,
@@ -201,7 +204,8 @@ impl Session {
                     )?)
                     .await?;
 
-                // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
+                // Outside a transaction its sender would get `released`. A topic may have no
+                // subscriber, and a requester may be gone.
                 let may_be_unroutable = matches!(&*address, Address::Topic(_))
                     || matches!(&*address, Address::Queue(name) if name.starts_with(GENERATED_NAME_PREFIX));
                 require(

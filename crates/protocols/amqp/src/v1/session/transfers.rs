@@ -8,7 +8,8 @@ use listeners::{PartialMessageMemory, TransactionMemory};
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
 
-/// The part of a message that is still to be sent. The client's window can close between two of its frames.
+/// The part of a message that is still to be sent. The client's window can close between two of its
+/// frames.
 pub(super) struct OutgoingTransfer {
     pub handle: u32,
     pub(super) tag: u64,

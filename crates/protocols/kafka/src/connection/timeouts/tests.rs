@@ -104,7 +104,8 @@ fn a_frame_that_nobody_listens_to_is_not_slow() {
     let mut watch = TimeoutMonitor::new(Duration::ZERO);
     watch.check(&at(0)).unwrap();
     sleep(&mut watch, 0, true, false);
-    // Until just before the check, the connection does not read: it waits for memory or a parked request.
+    // Until just before the check, the connection does not read: it waits for memory or a parked
+    // request.
     sleep(&mut watch, 1, false, false);
     sleep(&mut watch, 9, true, false);
     assert!(watch.check(&at(10)).is_ok());

@@ -1,14 +1,16 @@
 //! Reads from a follower in the consumer's rack (KIP-392).
 //!
-//! The leader names the follower, and the consumer goes there. A follower serves only while it is in sync. Otherwise, and for
-//! every offset that it does not have, it sends the consumer back: only the leader may say that an offset is out of range.
+//! The leader names the follower, and the consumer goes there. A follower serves only while it is
+//! in sync. Otherwise, and for every offset that it does not have, it sends the consumer back: only
+//! the leader may say that an offset is out of range.
 
 use std::sync::Arc;
 
 use broker::error::PartitionError;
 use broker::{Broker, Image, NodeId, Partition, ServiceState, Topic};
 
-/// Whether consumers should fetch from the replica on `node`: it is in sync and undamaged, and its node is alive, healthy and not being drained. A drained node may stop at any moment.
+/// Whether consumers should fetch from the replica on `node`: it is in sync and undamaged, and its
+/// node is alive, healthy and not being drained. A drained node may stop at any moment.
 fn is_readable(image: &Image, topic: &Topic, partition_index: i32, node: NodeId) -> bool {
     let partition = image
         .topic_by_id(topic.id)
@@ -20,7 +22,8 @@ fn is_readable(image: &Image, topic: &Topic, partition_index: i32, node: NodeId)
         && !image.is_damaged(node, topic.id, partition_index)
 }
 
-/// This node's follower replica of a partition, if consumers may fetch from it (KIP-392). Otherwise `NotLeader`, which sends the consumer back to the leader.
+/// This node's follower replica of a partition, if consumers may fetch from it (KIP-392). Otherwise
+/// `NotLeader`, which sends the consumer back to the leader.
 pub(super) fn readable_follower(
     broker: &Broker,
     topic: &Topic,
@@ -34,7 +37,8 @@ pub(super) fn readable_follower(
     }
 }
 
-/// The in-sync follower in the consumer's `rack` that this leader redirects it to (KIP-392). `None` if there is none, or if the leader itself is in that rack.
+/// The in-sync follower in the consumer's `rack` that this leader redirects it to (KIP-392). `None`
+/// if there is none, or if the leader itself is in that rack.
 pub(super) fn preferred_read_replica(
     broker: &Broker,
     topic: &Topic,

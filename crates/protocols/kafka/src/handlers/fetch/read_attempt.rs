@@ -1,6 +1,9 @@
-//! One attempt to read the partitions of a fetch: finds their batches, and then loads them as bytes or as regions of files.
+//! One attempt to read the partitions of a fetch: finds their batches, and then loads them as bytes
+//! or as regions of files.
 //!
-//! A worker must not wait for the disk. Its attempt stops at the first partition that needs a read from disk, and another thread repeats the attempt. The same happens if batches leave the page cache before they are loaded.
+//! A worker must not wait for the disk. Its attempt stops at the first partition that needs a read
+//! from disk, and another thread repeats the attempt. The same happens if batches leave the page
+//! cache before they are loaded.
 
 use std::io;
 use std::sync::Arc;
@@ -65,7 +68,9 @@ pub(super) struct ReadAttempt {
 }
 
 impl ReadAttempt {
-    /// Locates the batches of every partition of a fetch, and sums up what decides whether to respond now. Recently written batches stay in their files for a zero-copy send. With `DiskWait::Never`, it stops at the first partition that needs the disk.
+    /// Locates the batches of every partition of a fetch, and sums up what decides whether to
+    /// respond now. Recently written batches stay in their files for a zero-copy send. With
+    /// `DiskWait::Never`, it stops at the first partition that needs the disk.
     pub(super) fn run(
         broker: &Broker,
         plan: &FetchPlan,
@@ -86,7 +91,8 @@ impl ReadAttempt {
         let clock = &broker.env().clock;
         let mut loaded_bytes = 0;
         for requested in &plan.partitions {
-            // Once enough is copied into memory, treat the response as full, so that later partitions read nothing.
+            // Once enough is copied into memory, treat the response as full, so that later
+            // partitions read nothing.
             let is_full = loaded_bytes >= FETCH_LOADED_BYTES_MAX;
             let bytes_used = if is_full { usize::MAX } else { attempt.bytes };
             attempt.must_respond_now |= is_full;
@@ -114,7 +120,8 @@ impl ReadAttempt {
                         .iter()
                         .filter(|region| region.is_buffer());
                     loaded_bytes += buffers.map(|region| region.len).sum::<usize>();
-                    // Reads from disk use up that disk's I/O budget, which the consumer pays for with a pause.
+                    // Reads from disk use up that disk's I/O budget, which the consumer pays for
+                    // with a pause.
                     if let (Some(started_at), Some(log)) = (started_at, &result.log)
                         && fetched.slice.disk_bytes > 0
                     {
@@ -142,7 +149,9 @@ impl ReadAttempt {
         attempt
     }
 
-    /// Whether the fetch can respond without waiting for more records. As in Kafka, a partition that does not exist does not end the wait for the others; every other error does, and so does an offset in an older segment.
+    /// Whether the fetch can respond without waiting for more records. As in Kafka, a partition
+    /// that does not exist does not end the wait for the others; every other error does, and so
+    /// does an offset in an older segment.
     pub(super) fn is_satisfied(&self, params: FetchParams) -> bool {
         self.must_respond_now
             || self.bytes_available >= params.bytes_min.min(params.bytes_max)
@@ -168,7 +177,9 @@ impl ReadAttempt {
             .collect()
     }
 
-    /// How long to throttle `walser export` on this machine, which writes the fetched records to a file that may share a disk with the logs. The time to write them is estimated from their size.
+    /// How long to throttle `walser export` on this machine, which writes the fetched records to a
+    /// file that may share a disk with the logs. The time to write them is estimated from their
+    /// size.
     ///
     /// At least a millisecond if producers are writing to one of those disks, and zero otherwise.
     pub(super) fn export_throttle_time(&self, now: Duration) -> Duration {
@@ -185,9 +196,12 @@ impl ReadAttempt {
         sum.map_or(Duration::ZERO, |total| total.max(Duration::from_millis(1)))
     }
 
-    /// Turns the located batches into chunks to send. File regions of up to `copy_max` bytes are copied, and larger ones are sent from the page cache.
+    /// Turns the located batches into chunks to send. File regions of up to `copy_max` bytes are
+    /// copied, and larger ones are sent from the page cache.
     ///
-    /// With [`DiskWait::Never`], returns false if a region would need the disk. The read then has to be repeated, so that corruption is an error of its partition and does not close the connection.
+    /// With [`DiskWait::Never`], returns false if a region would need the disk. The read then has
+    /// to be repeated, so that corruption is an error of its partition and does not close the
+    /// connection.
     pub(super) fn load_batches(&mut self, copy_max: usize, wait: DiskWait) -> bool {
         for result in &mut self.partitions {
             let Ok(fetched) = &result.fetched else {
@@ -214,11 +228,13 @@ impl ReadAttempt {
     }
 }
 
-/// Turns a byte range of a log segment into a chunk to send. One that has at most `copy_max` bytes, or is already in a buffer, becomes bytes. A larger one refers to its file, for a zero-copy send.
+/// Turns a byte range of a log segment into a chunk to send. One that has at most `copy_max` bytes,
+/// or is already in a buffer, becomes bytes. A larger one refers to its file, for a zero-copy send.
 ///
 /// `None` if that would need the disk and the thread must not wait.
 fn load_region(region: &Region, copy_max: usize, wait: DiskWait) -> io::Result<Option<Chunk>> {
-    // A buffer has to become bytes, because the memory budget does not count chunks that refer to files.
+    // A buffer has to become bytes, because the memory budget does not count chunks that refer to
+    // files.
     if region.len <= copy_max || region.is_buffer() {
         let bytes = match wait {
             DiskWait::Allowed => Some(region.load()?),
@@ -227,7 +243,8 @@ fn load_region(region: &Region, copy_max: usize, wait: DiskWait) -> io::Result<O
         return Ok(bytes.map(Chunk::Bytes));
     }
 
-    // Without waiting, the first bytes must be in the page cache. A read that may wait is the last attempt: the send queue then loads what is missing.
+    // Without waiting, the first bytes must be in the page cache. A read that may wait is the last
+    // attempt: the send queue then loads what is missing.
     let is_usable = wait == DiskWait::Allowed || region.is_sendable(COLD_READ_BYTES);
     Ok(is_usable.then(|| Chunk::File(FileChunk::new(region.clone()))))
 }
@@ -240,7 +257,8 @@ struct ServingReplica {
     preferred_replica: Option<NodeId>,
 }
 
-/// Finds the replica on this node that serves a consumer: the leader, or a follower if the consumer names its rack (KIP-392).
+/// Finds the replica on this node that serves a consumer: the leader, or a follower if the consumer
+/// names its rack (KIP-392).
 fn find_serving_replica(
     broker: &Broker,
     topic: TopicRef<'_>,
@@ -271,7 +289,8 @@ fn find_serving_replica(
     }
 }
 
-/// Locates the batches of one partition for a consumer, after checking its authorization and leader epoch. Earlier partitions have used `bytes_used` of the response's limit.
+/// Locates the batches of one partition for a consumer, after checking its authorization and leader
+/// epoch. Earlier partitions have used `bytes_used` of the response's limit.
 fn read_partition(
     broker: &Broker,
     requested: &RequestedPartition,
@@ -321,7 +340,8 @@ fn read_partition(
         .map_err(PartitionReadError::from)
         .and_then(|()| {
             let offset = Offset(requested.fetch_offset);
-            // Redirect to the follower only for offsets in the local log. The leader serves all others itself.
+            // Redirect to the follower only for offsets in the local log. The leader serves all
+            // others itself.
             if preferred_replica.is_some() {
                 if (log.local_start()..=log.high_watermark()).contains(&offset) {
                     log.enable_follower_reads();
@@ -340,8 +360,8 @@ fn read_partition(
                 wait,
                 params.isolation,
             ) {
-                // A consumer that does not wait would mistake an empty response below the log end for a gap. So it gets an error that
-                // it retries.
+                // A consumer that does not wait would mistake an empty response below the log end
+                // for a gap. So it gets an error that it retries.
                 Err(read_error)
                     if !params.can_wait
                         && (read_error.is_waiting_for_bucket()
@@ -357,7 +377,8 @@ fn read_partition(
                     download = Some(pending);
                     Ok(FetchResult::empty_for(&log, offset))
                 }
-                // Only the leader may say that an offset is out of range or corrupt, so send the consumer there.
+                // Only the leader may say that an offset is out of range or corrupt, so send the
+                // consumer there.
                 Err(PartitionReadError::OutOfRange { .. } | PartitionReadError::Damaged(_))
                     if is_follower =>
                 {
@@ -367,7 +388,8 @@ fn read_partition(
             }
         });
 
-    // On a dead-letter topic, the principal may be allowed to read only the records from some source topics.
+    // On a dead-letter topic, the principal may be allowed to read only the records from some
+    // source topics.
     if let Some(filter) = &requested.dead_letter_filter {
         fetched = fetched.and_then(|unfiltered| match wait {
             _ if unfiltered.slice.is_empty() => Ok(unfiltered),
@@ -379,7 +401,8 @@ fn read_partition(
         });
     }
 
-    // The client may have reached this offset under a newer leader. "Out of range" would make it reset its position.
+    // The client may have reached this offset under a newer leader. "Out of range" would make it
+    // reset its position.
     if matches!(fetched, Err(PartitionReadError::OutOfRange { requested: requested_offset, end, .. }) if requested_offset > end)
         && broker.local_node().may_have_lost_leadership()
     {

@@ -6,8 +6,8 @@ use wire::Records;
 
 use crate::output::{Chunk, FileChunk};
 
-/// Regions up to this size are copied into the response, which costs less than a system call to send
-/// them from the file. Not while memory is short.
+/// Regions up to this size are copied into the response, which costs less than a system call to
+/// send them from the file. Not while memory is short.
 const COPY_BYTES_MAX: usize = 32 * 1024;
 
 /// The size up to which regions are copied into a response. Zero while memory is short.
@@ -19,7 +19,9 @@ pub(crate) fn copy_bytes_max(broker: &Broker) -> usize {
     }
 }
 
-/// The chunks to send for all batches of one partition in a response to a follower. Regions of up to `copy_max` bytes are copied if they are in memory. The send queue reads the others from their files.
+/// The chunks to send for all batches of one partition in a response to a follower. Regions of up
+/// to `copy_max` bytes are copied if they are in memory. The send queue reads the others from their
+/// files.
 pub(crate) fn replication_chunks(
     partition: &FollowerResponse,
     copy_max: usize,
@@ -37,7 +39,8 @@ pub(crate) fn replication_chunks(
         })
 }
 
-/// Builds the records field of a response. Appends file regions to `file_chunks`, and refers to them by their index there. `None` if an index or a length does not fit into 32 bits.
+/// Builds the records field of a response. Appends file regions to `file_chunks`, and refers to
+/// them by their index there. `None` if an index or a length does not fit into 32 bits.
 pub(super) fn to_records_field(
     chunks: SmallVec<[Chunk; 1]>,
     file_chunks: &mut Vec<FileChunk>,

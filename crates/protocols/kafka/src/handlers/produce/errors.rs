@@ -8,7 +8,8 @@ use wire::{ErrorCode, Str};
 
 use crate::errors::{HasErrorCode, invalid_records, to_error_message};
 
-/// The response for batches that the log has rejected, with a message and the invalid records (KIP-467).
+/// The response for batches that the log has rejected, with a message and the invalid records
+/// (KIP-467).
 pub(super) fn append_error_response(
     data: &PartitionProduceData,
     error: &PartitionAppendError,

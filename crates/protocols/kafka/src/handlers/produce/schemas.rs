@@ -1,4 +1,5 @@
-//! Schema validation in a produce request: on a topic that demands schemas, records must have schema ids of the topic's subject.
+//! Schema validation in a produce request: on a topic that demands schemas, records must have
+//! schema ids of the topic's subject.
 
 use broker::schema_gate::SchemaCheckError;
 use broker::{Broker, PartitionAppendError};
@@ -23,7 +24,8 @@ impl SchemaErrors {
     }
 }
 
-/// The positions in the request of partitions whose topic requires schemas, and whose batches have schema ids that are not cached as valid. The schema registry has to be asked about those.
+/// The positions in the request of partitions whose topic requires schemas, and whose batches have
+/// schema ids that are not cached as valid. The schema registry has to be asked about those.
 pub(super) fn unverified_partitions(
     broker: &Broker,
     version: i16,
@@ -54,7 +56,9 @@ pub(super) fn unverified_partitions(
     positions
 }
 
-/// Verifies the schema ids of the `unverified` partitions with the schema registry, and returns responses for those that must not be appended. Once the registry has failed to respond, the remaining partitions use only the cache.
+/// Verifies the schema ids of the `unverified` partitions with the schema registry, and returns
+/// responses for those that must not be appended. Once the registry has failed to respond, the
+/// remaining partitions use only the cache.
 pub(super) async fn verify_schema_ids(
     broker: &Broker,
     version: i16,

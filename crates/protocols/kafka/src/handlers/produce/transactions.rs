@@ -1,8 +1,9 @@
-//! Transactions in a produce request: each partition becomes part of the producer's transaction before its
-//! first batch is appended there (KIP-890).
+//! Transactions in a produce request: each partition becomes part of the producer's transaction
+//! before its first batch is appended there (KIP-890).
 //!
-//! From version 12 on, that adds the partition. Older clients add it themselves, and the coordinator is only
-//! asked whether they have. Transactional batches without a transactional id are rejected, as in Kafka.
+//! From version 12 on, that adds the partition. Older clients add it themselves, and the
+//! coordinator is only asked whether they have. Transactional batches without a transactional id
+//! are rejected, as in Kafka.
 
 use std::sync::Arc;
 
@@ -24,14 +25,16 @@ const IMPLICIT_ADD_SINCE: i16 = 12;
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 11;
 
-/// The partitions of a Produce request that the coordinator has to add to the transaction, or verify as part of it.
+/// The partitions of a Produce request that the coordinator has to add to the transaction, or
+/// verify as part of it.
 pub(super) struct TransactionEnrollment {
     participant: TransactionalProducer,
     version: i16,
     partitions: Vec<(RequestPosition, Arc<Partition>)>,
 }
 
-/// The coordinator's decision for each partition that it was asked about. Other partitions need no admission.
+/// The coordinator's decision for each partition that it was asked about. Other partitions need no
+/// admission.
 #[derive(Default)]
 pub(super) struct Admissions(
     SmallVec<[(RequestPosition, Result<TransactionVerification, ErrorCode>); 1]>,
@@ -52,7 +55,9 @@ impl Admissions {
 }
 
 impl TransactionEnrollment {
-    /// Collects the partitions of a Produce request that the coordinator has to add to the transaction, or verify (KIP-890). `None` if the request has no transactional batches, or if its transaction is already open in all partitions.
+    /// Collects the partitions of a Produce request that the coordinator has to add to the
+    /// transaction, or verify (KIP-890). `None` if the request has no transactional batches, or if
+    /// its transaction is already open in all partitions.
     pub(super) fn for_request(
         server: &ServerState,
         context: &RequestContext,
@@ -63,7 +68,8 @@ impl TransactionEnrollment {
         for (topic_index, data) in request.topic_data.iter().enumerate() {
             let mut topic = None;
             for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
-                // Only the first header matters: the log rejects a second batch, and headers that cannot be read.
+                // Only the first header matters: the log rejects a second batch, and headers that
+                // cannot be read.
                 let header =
                     BatchHeader::parse(partition_data.records.as_deref().unwrap_or_default());
                 let Ok(header) = header else { continue };
@@ -133,7 +139,8 @@ impl TransactionEnrollment {
         }))
     }
 
-    /// Asks the transaction coordinator to add or verify each partition, and returns its decisions by position in the request.
+    /// Asks the transaction coordinator to add or verify each partition, and returns its decisions
+    /// by position in the request.
     pub(super) async fn call_coordinator(self, broker: &Broker) -> Admissions {
         let TransactionEnrollment {
             participant,
@@ -152,7 +159,8 @@ impl TransactionEnrollment {
     }
 }
 
-/// The error for a partition that could not join the transaction, as a Produce of this version reports it.
+/// The error for a partition that could not join the transaction, as a Produce of this version
+/// reports it.
 fn to_produce_error(error: VerificationError, version: i16) -> ErrorCode {
     match error {
         VerificationError::Concurrent if version >= IMPLICIT_ADD_SINCE => {

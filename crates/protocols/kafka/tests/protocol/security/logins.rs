@@ -585,7 +585,8 @@ async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
     assert_eq!(accounts.revoke_tokens(&operator, None).await.unwrap(), 1);
     assert!(owners().is_empty());
 
-    // The principal's tokens end first, so a failure in between leaves a revocation that is tried again.
+    // The principal's tokens end first, so a failure in between leaves a revocation that is tried
+    // again.
     let log = node.audit_log();
     let of_job = policy
         .tokens()

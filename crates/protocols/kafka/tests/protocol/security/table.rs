@@ -1,6 +1,8 @@
-//! Every API in every version: as nobody, as a user that lacks one permission, and as one with just enough.
+//! Every API in every version: as nobody, as a user that lacks one permission, and as one with just
+//! enough.
 //!
-//! The requests are generated, and name `x` in every field. The permissions are written down here a second time.
+//! The requests are generated, and name `x` in every field. The permissions are written down here a
+//! second time.
 
 use std::collections::BTreeSet;
 

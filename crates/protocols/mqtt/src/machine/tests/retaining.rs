@@ -34,7 +34,8 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
 }
 
 impl Lab {
-    /// Scans the only record of a partition, unless the shard has passed it. The scan happens at `now_ms`.
+    /// Scans the only record of a partition, unless the shard has passed it. The scan happens at
+    /// `now_ms`.
     fn scan_one(&mut self, number: i32, timestamp: i64, payload: &'static str, now_ms: i64) {
         let partition = PartitionId {
             number,

@@ -19,7 +19,9 @@ enum CallOutcome {
 }
 
 impl ActorShard {
-    /// Advances an actor after any change, and puts it back into the table. Fails the calls that have waited too long, starts the next call or reminder if nothing runs, and deactivates the actor if it is idle.
+    /// Advances an actor after any change, and puts it back into the table. Fails the calls that
+    /// have waited too long, starts the next call or reminder if nothing runs, and deactivates the
+    /// actor if it is idle.
     pub(super) fn advance_actor(&mut self, id: ActorId, mut actor: Actor, turn: &mut Turn<'_>) {
         let options = turn.registry.service_options(id.service());
         // If the service is no longer declared, all its waiting calls fail.
@@ -45,7 +47,8 @@ impl ActorShard {
             && let Some(work) = self.next_work(&id, &mut actor, turn)
         {
             match (work, options) {
-                // The service is gone or no longer durable, and its reminders wait for a new declaration.
+                // The service is gone or no longer durable, and its reminders wait for a new
+                // declaration.
                 (
                     Work::Reminder(reminder),
                     None
@@ -70,7 +73,9 @@ impl ActorShard {
         self.put_actor_back(id, actor, turn);
     }
 
-    /// Tells the limiter of concurrent reminders (stored timers of actors) that one has ended at its worker. The limiter frees the slot, and adapts the worker's limit to how much of its timeout the reminder took. Does nothing for a call.
+    /// Tells the limiter of concurrent reminders (stored timers of actors) that one has ended at
+    /// its worker. The limiter frees the slot, and adapts the worker's limit to how much of its
+    /// timeout the reminder took. Does nothing for a call.
     pub(super) fn release_window_slot(&mut self, running: &RunningWork, now_ms: i64) {
         if let RunningWork {
             work: Work::Reminder(_),
@@ -94,7 +99,8 @@ impl ActorShard {
         }
     }
 
-    /// Ends the delay of a reminder that has waited for a free slot at a worker, so that it can start.
+    /// Ends the delay of a reminder that has waited for a free slot at a worker, so that it can
+    /// start.
     pub(super) fn resume_reminder(&mut self, id: &ActorId, reminder: &str, turn: &mut Turn<'_>) {
         if let Some((id, mut actor)) = self.actors.remove_entry(id) {
             actor.reminder_retries.retain(|(name, _)| name != reminder);
@@ -102,7 +108,8 @@ impl ActorShard {
         }
     }
 
-    /// Chooses an actor's next work: the first call of its mailbox or a due reminder, whichever has waited longer.
+    /// Chooses an actor's next work: the first call of its mailbox or a due reminder, whichever has
+    /// waited longer.
     fn next_work(&self, id: &ActorId, actor: &mut Actor, turn: &Turn<'_>) -> Option<Work> {
         let oldest_call_ms = actor
             .mailbox
@@ -117,7 +124,8 @@ impl ActorShard {
         }
     }
 
-    /// Returns the actor's earliest reminder (a stored timer). Its due time is converted from the wall clock to the monotonic `turn.now_ms`, and includes any delay for a retry.
+    /// Returns the actor's earliest reminder (a stored timer). Its due time is converted from the
+    /// wall clock to the monotonic `turn.now_ms`, and includes any delay for a retry.
     fn next_reminder(
         &self,
         id: &ActorId,
@@ -145,9 +153,11 @@ impl ActorShard {
             .min_by_key(|(due_ms, _)| *due_ms)
     }
 
-    /// Sends a call or a reminder (a stored timer) to a worker, and activates the actor there if necessary.
+    /// Sends a call or a reminder (a stored timer) to a worker, and activates the actor there if
+    /// necessary.
     ///
-    /// A repeated call gets its stored reply instead, and a reminder is delayed if the worker already runs as many as its window allows.
+    /// A repeated call gets its stored reply instead, and a reminder is delayed if the worker
+    /// already runs as many as its window allows.
     fn start_work(
         &mut self,
         id: &ActorId,
@@ -208,7 +218,8 @@ impl ActorShard {
             self.deactivate(id, actor, &mut turn.effects);
         }
 
-        // A ticket identifies this delivery. Its number follows the clock, so that it keeps rising if the shard is reloaded within a leader epoch.
+        // A ticket identifies this delivery. Its number follows the clock, so that it keeps rising
+        // if the shard is reloaded within a leader epoch.
         self.last_sequence = (self.last_sequence + 1).max(turn.wall_ms.saturating_mul(1_000));
         let ticket = Ticket {
             leader_epoch: turn.leader_epoch,
@@ -247,7 +258,9 @@ impl ActorShard {
 
     /// Returns an actor to the table, and updates its timer and the index of actors by connection.
     ///
-    /// The timer is for the next thing that is due: the timeout of running work, a reminder (a stored timer), or the end of the idle time. An actor with nothing due is dropped from memory, and no longer counts against the limit of the user who created it.
+    /// The timer is for the next thing that is due: the timeout of running work, a reminder (a
+    /// stored timer), or the end of the idle time. An actor with nothing due is dropped from
+    /// memory, and no longer counts against the limit of the user who created it.
     pub(super) fn put_actor_back(&mut self, id: ActorId, mut actor: Actor, turn: &Turn<'_>) {
         let due_ms = match &actor.running {
             Some(running) => Some(running.deadline_ms),
@@ -255,7 +268,8 @@ impl ActorShard {
                 let reminder_ms = self
                     .next_reminder(&id, &actor, turn)
                     .map(|(due_ms, _)| due_ms);
-                // The idle deadline ends the activation, and also the avoidance of a worker that has failed.
+                // The idle deadline ends the activation, and also the avoidance of a worker that
+                // has failed.
                 (actor.activation.is_some() || actor.avoided_worker.is_some())
                     .then_some(actor.idle_deadline_ms)
                     .into_iter()
@@ -294,7 +308,8 @@ impl ActorShard {
         }
     }
 
-    /// Moves an actor in the index by connection, from the worker and session in `before` to those in `after`.
+    /// Moves an actor in the index by connection, from the worker and session in `before` to those
+    /// in `after`.
     fn update_connection_index(
         &mut self,
         id: &ActorId,
@@ -321,7 +336,9 @@ impl ActorShard {
         }
     }
 
-    /// Deactivates an actor without waiting for its worker, as after a timeout or a disconnect. Running work fails with `reason` and the status 504, since its outcome is unknown. The actor then prefers other workers for a while.
+    /// Deactivates an actor without waiting for its worker, as after a timeout or a disconnect.
+    /// Running work fails with `reason` and the status 504, since its outcome is unknown. The actor
+    /// then prefers other workers for a while.
     pub(super) fn abort_activation(
         &mut self,
         id: &ActorId,
@@ -340,7 +357,8 @@ impl ActorShard {
         self.deactivate(id, actor, &mut turn.effects);
     }
 
-    /// Ends the actor's assignment to its worker, and notifies that worker. For a durable actor, the notice waits until the actor's records are committed.
+    /// Ends the actor's assignment to its worker, and notifies that worker. For a durable actor,
+    /// the notice waits until the actor's records are committed.
     pub(super) fn deactivate(&mut self, id: &ActorId, actor: &mut Actor, effects: &mut Effects) {
         if let Some(activation) = actor.activation.take() {
             self.stats_mut(id).live -= 1;
@@ -355,7 +373,8 @@ impl ActorShard {
         }
     }
 
-    /// Ends an actor's work that has failed: a call gets an error reply, and a reminder (a stored timer) is tried again later.
+    /// Ends an actor's work that has failed: a call gets an error reply, and a reminder (a stored
+    /// timer) is tried again later.
     pub(super) fn fail_work(
         &mut self,
         id: &ActorId,
@@ -383,7 +402,8 @@ impl ActorShard {
         self.record_call_end(call, CallOutcome::Failed);
     }
 
-    /// Ends a call to an actor, and sends the reply if the caller has given a reply subject. `dispatch` says whether the reply waits until the actor's new state is committed.
+    /// Ends a call to an actor, and sends the reply if the caller has given a reply subject.
+    /// `dispatch` says whether the reply waits until the actor's new state is committed.
     pub(super) fn complete_call(
         &mut self,
         call: &Call,

@@ -1,6 +1,8 @@
 //! Finds the filter of a pull, and checks a filter before its consumer starts.
 //!
-//! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong filter would skip messages for good. So in doubt the pull is rejected, and the client repeats it.
+//! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds
+//! before the next one. A wrong filter would skip messages for good. So in doubt the pull is
+//! rejected, and the client repeats it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +20,11 @@ use crate::remoting::frame::Frame;
 /// A client pulls with a new version of its subscription just before its heartbeat brings that.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns the message filter (tags or SQL) of a pull that carries the filter's text in its request.
+/// Returns the message filter (tags or SQL) of a pull that carries the filter's text in its
+/// request.
 ///
-/// The request may call a SQL filter a list of tags. So if the connection's last heartbeat has a filter with the same text, and says that it is SQL, that counts.
+/// The request may call a SQL filter a list of tags. So if the connection's last heartbeat has a
+/// filter with the same text, and says that it is SQL, that counts.
 pub(crate) async fn filter_from_request(
     call: &Call,
     group: &Arc<str>,
@@ -39,7 +43,8 @@ pub(crate) async fn filter_from_request(
                 is_sql: is_sql || filter.is_sql,
                 ..filter
             }),
-            // Go's push consumer calls every filter a list of tags. Without its heartbeat, ask the coordinator what the group's members have registered.
+            // Go's push consumer calls every filter a list of tags. Without its heartbeat, ask the
+            // coordinator what the group's members have registered.
             None if call.request.language == "GO" && !is_sql && may_be_sql(&requested.text) => {
                 let group_filters = Box::pin(fetch_group_filters(call, group, topic)).await?;
                 let matching = group_filters
@@ -52,7 +57,9 @@ pub(crate) async fn filter_from_request(
     )
 }
 
-/// Returns the message filter (tags or SQL) of a pull that names only the version of its subscription. The filter comes from this connection's heartbeats, or else from the group's other members if they all agree.
+/// Returns the message filter (tags or SQL) of a pull that names only the version of its
+/// subscription. The filter comes from this connection's heartbeats, or else from the group's other
+/// members if they all agree.
 ///
 /// A wrong filter would skip messages for good, so in doubt this fails and the client retries.
 pub(crate) async fn filter_from_subscription(
@@ -136,7 +143,8 @@ async fn fetch_group_filters(call: &Call, group: &Arc<str>, topic: &str) -> Resu
     Ok(of_topic.map(|(_, filter)| filter).collect())
 }
 
-/// Whether a filter may be SQL and not a list of tags. Every SQL condition has an operator or a space.
+/// Whether a filter may be SQL and not a list of tags. Every SQL condition has an operator or a
+/// space.
 fn may_be_sql(text: &str) -> bool {
     text.split("||").any(|tag| {
         tag.trim()
@@ -155,7 +163,8 @@ fn to_expression(filter: &Filter) -> Expression {
     }
 }
 
-/// Handles CHECK_CLIENT_CONFIG: tells a consumer before it starts whether its message filter is valid.
+/// Handles CHECK_CLIENT_CONFIG: tells a consumer before it starts whether its message filter is
+/// valid.
 pub(crate) fn validate_filter(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     struct Body {

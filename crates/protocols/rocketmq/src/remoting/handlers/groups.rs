@@ -17,7 +17,9 @@ use crate::remoting::call::{Call, to_client_topic_name};
 use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 
-/// Accepts `updateSubGroup` of mqadmin, RocketMQ's admin tool, without storing anything: a group needs no setup, and its clients bring their own settings. Only a request to switch consuming off is rejected.
+/// Accepts `updateSubGroup` of mqadmin, RocketMQ's admin tool, without storing anything: a group
+/// needs no setup, and its clients bring their own settings. Only a request to switch consuming off
+/// is rejected.
 pub(crate) fn update_group(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -47,7 +49,9 @@ pub(crate) async fn delete_group(call: &Call) -> Result<Frame> {
     }
 }
 
-/// Handles mqadmin's `consumerProgress`: returns the end offset and the group's committed offset for each partition, of one topic or of all that the group reads. Topics that the caller may not describe are left out.
+/// Handles mqadmin's `consumerProgress`: returns the end offset and the group's committed offset
+/// for each partition, of one topic or of all that the group reads. Topics that the caller may not
+/// describe are left out.
 pub(crate) async fn consumer_progress(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let committed = match call.agent.describe_group(&group).await {
@@ -205,7 +209,8 @@ pub(crate) async fn groups_of_topic(call: &Call) -> Result<Frame> {
     ))
 }
 
-/// Resets a group's offsets in a topic to a timestamp or an offset. A negative timestamp means the end. Running consumers learn of the new offsets from their next pulls.
+/// Resets a group's offsets in a topic to a timestamp or an offset. A negative timestamp means the
+/// end. Running consumers learn of the new offsets from their next pulls.
 pub(crate) async fn reset_offsets(call: &Call) -> Result<Frame> {
     let group = &call.authorized_group(call.required_field("group")?, Action::Read)?;
     let topic = &call.authorized_topic(call.required_field("topic")?, Action::Read)?;

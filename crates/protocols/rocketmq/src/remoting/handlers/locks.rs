@@ -39,7 +39,8 @@ struct LockRequest {
 }
 
 impl LockRequest {
-    /// Parses and checks the body of a request about queue locks. Leaves out the queues that are invalid or that the caller may not read.
+    /// Parses and checks the body of a request about queue locks. Leaves out the queues that are
+    /// invalid or that the caller may not read.
     fn parse(call: &Call) -> Result<LockRequest> {
         let Body {
             consumer_group,
@@ -80,7 +81,8 @@ impl LockRequest {
     }
 }
 
-/// Asks the coordinator for exclusive locks on some queues (partitions), and responds with those that were granted. Marks the client as an ordered consumer.
+/// Asks the coordinator for exclusive locks on some queues (partitions), and responds with those
+/// that were granted. Marks the client as an ordered consumer.
 pub(crate) async fn lock_queues(call: &Call) -> Result<Frame> {
     let request = LockRequest::parse(call)?;
     if let Some(membership) = call.client.state.lock().groups.get_mut(&request.group) {
@@ -105,10 +107,12 @@ pub(crate) async fn lock_queues(call: &Call) -> Result<Frame> {
     Ok(Frame::with_body(json!({"lockOKMQSet": granted})))
 }
 
-/// Flushes the group's committed offsets, and then releases the client's locks on some queues (partitions).
+/// Flushes the group's committed offsets, and then releases the client's locks on some queues
+/// (partitions).
 pub(crate) async fn unlock_queues(call: &Call) -> Result<Frame> {
     let request = LockRequest::parse(call)?;
-    // The next owner of the lock has to find the last offset. If that cannot be stored, the lock stays until it expires.
+    // The next owner of the lock has to find the last offset. If that cannot be stored, the lock
+    // stays until it expires.
     offsets::flush_for_group(call, &request.group).await?;
     let unlock_call =
         member_list::MemberListRequest::Unlock(request.client_id.clone(), request.partitions());

@@ -1,7 +1,7 @@
 //! Heartbeats, leaving, and the list of members from which clients divide the queues.
 //!
-//! The node vouches for a client at the coordinator more often than the client sends heartbeats. So the coordinator can
-//! tell a dead node from a quiet client.
+//! The node vouches for a client at the coordinator more often than the client sends heartbeats. So
+//! the coordinator can tell a dead node from a quiet client.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -79,9 +79,11 @@ impl Subscription {
     }
 }
 
-/// Records a heartbeat's producer and consumer groups in the client's state. This runs at once, so that the pulls behind the heartbeat see its subscriptions.
+/// Records a heartbeat's producer and consumer groups in the client's state. This runs at once, so
+/// that the pulls behind the heartbeat see its subscriptions.
 ///
-/// Returns the broker's name of each consumer group or its error, so that a rejected group does not harm the others.
+/// Returns the broker's name of each consumer group or its error, so that a rejected group does not
+/// harm the others.
 pub(crate) fn record_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     let Heartbeat {
         client_id,
@@ -115,7 +117,8 @@ pub(crate) fn record_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     Ok(groups)
 }
 
-/// Creates or updates this node's record of the client's membership in one consumer group of a heartbeat. Returns the broker's name of the group.
+/// Creates or updates this node's record of the client's membership in one consumer group of a
+/// heartbeat. Returns the broker's name of the group.
 fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     let client = &call.client;
     let group = call.authorized_group(&data.group_name, Action::Read)?;
@@ -207,7 +210,9 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
     Ok(group)
 }
 
-/// Maps a client's value of an enum to a known spelling: the one among `others` that equals `value` in any letter case, or else `default`. mqadmin, RocketMQ's admin tool, fails on a value that it does not know.
+/// Maps a client's value of an enum to a known spelling: the one among `others` that equals `value`
+/// in any letter case, or else `default`. mqadmin, RocketMQ's admin tool, fails on a value that it
+/// does not know.
 fn normalize_enum_value(
     value: Option<&str>,
     default: &'static str,
@@ -221,7 +226,8 @@ fn normalize_enum_value(
         .unwrap_or(default)
 }
 
-/// Registers the client at the coordinator of each group in its heartbeat, and then responds. One group's error does not stop the others, and the first error is returned.
+/// Registers the client at the coordinator of each group in its heartbeat, and then responds. One
+/// group's error does not stop the others, and the first error is returned.
 pub(crate) async fn complete_heartbeat(
     call: &Call,
     groups: Vec<Result<Arc<str>>>,
@@ -245,7 +251,8 @@ pub(crate) async fn complete_heartbeat(
         .map(|()| Frame::default())
 }
 
-/// Registers or renews a client at its group's coordinator, and tells the client to rebalance if the members have changed. Does nothing if the client has left the group.
+/// Registers or renews a client at its group's coordinator, and tells the client to rebalance if
+/// the members have changed. Does nothing if the client has left the group.
 async fn join_group(
     client: &Client,
     group: &Arc<str>,
@@ -267,7 +274,9 @@ async fn join_group(
     Ok(())
 }
 
-/// Builds the request that reports a client to its group's coordinator, with the partitions that it has pulled lately. Also returns the agent with the client's permissions. `None` if the client has left the group.
+/// Builds the request that reports a client to its group's coordinator, with the partitions that it
+/// has pulled lately. Also returns the agent with the client's permissions. `None` if the client
+/// has left the group.
 fn build_join_request(
     client: &Client,
     state: &ClientState,
@@ -309,7 +318,8 @@ fn build_join_request(
 
 /// Renews a client's group memberships at the coordinators. This runs once per `RENEWAL_PERIOD`.
 ///
-/// It also cleans up: the client leaves the groups without recent heartbeats or valid credentials. Its unused producer groups and cursors (positions in partitions) are dropped.
+/// It also cleans up: the client leaves the groups without recent heartbeats or valid credentials.
+/// Its unused producer groups and cursors (positions in partitions) are dropped.
 pub(crate) async fn renew_memberships(client: Arc<Client>) {
     let now = client.registry.now();
     let auth = client.registry.gateway.guard();
@@ -341,7 +351,8 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
         (expired, state.groups.keys().cloned().collect())
     };
 
-    // The calls get only a part of the period, so that a slow coordinator does not delay the next renewal.
+    // The calls get only a part of the period, so that a slow coordinator does not delay the next
+    // renewal.
     send_leave_requests(&client, expired, RENEWAL_PERIOD / 4).await;
     let client = &client;
     // After a failure, the next period renews the membership.
@@ -353,7 +364,8 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
         .await;
 }
 
-/// Removes a client from a producer group, a consumer group or both. Flushes a consumer's offsets first, for the next owner of its partitions.
+/// Removes a client from a producer group, a consumer group or both. Flushes a consumer's offsets
+/// first, for the next owner of its partitions.
 pub(crate) async fn unregister_client(call: &Call) -> Result<Frame> {
     let field = |name| {
         call.request
@@ -375,7 +387,8 @@ pub(crate) async fn unregister_client(call: &Call) -> Result<Frame> {
             call.time_left(),
         )
         .await;
-        // The client leaves even if the flush has failed. Its unflushed cursors then stay for another try.
+        // The client leaves even if the flush has failed. Its unflushed cursors then stay for
+        // another try.
         flush_result?;
         call.client
             .state
@@ -392,13 +405,15 @@ pub(crate) async fn leave_all_groups(client: &Client) {
     send_leave_requests(client, groups.into_iter().collect(), CALL_TIME).await;
 }
 
-/// Tells the coordinators that a client has left these groups. If that fails, the membership expires without renewals.
+/// Tells the coordinators that a client has left these groups. If that fails, the membership
+/// expires without renewals.
 async fn send_leave_requests(
     client: &Client,
     groups: Vec<(Arc<str>, Membership)>,
     timeout: Duration,
 ) {
-    // The registry entries are dropped before the wait: a heartbeat may register the client again meanwhile.
+    // The registry entries are dropped before the wait: a heartbeat may register the client again
+    // meanwhile.
     let groups: Vec<_> = groups
         .into_iter()
         .map(|(group, membership)| (group, membership.agent, membership.member.id))
@@ -413,7 +428,8 @@ async fn send_leave_requests(
 
 /// Lists the members of a group. Registers the caller again first if the coordinator has lost it.
 ///
-/// A client that is missing from the list drops its queues. After an error or a timeout it keeps them.
+/// A client that is missing from the list drops its queues. After an error or a timeout it keeps
+/// them.
 pub(crate) async fn list_members(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let caller_id = call

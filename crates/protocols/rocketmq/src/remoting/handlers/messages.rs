@@ -47,13 +47,15 @@ pub(crate) async fn read_at_offset(
         .filter(|message| message.offset == offset))
 }
 
-/// The time of the last message before an offset. 0 if there is none, or if the caller may not read it.
+/// The time of the last message before an offset. 0 if there is none, or if the caller may not read
+/// it.
 pub(crate) async fn timestamp_before_offset(
     call: &Call,
     topic_partition: &TopicAndPartition,
     offset: i64,
 ) -> i64 {
-    /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
+    /// How far back each read starts. The marker of a delayed message or of a commit may lie
+    /// between the message and the offset.
     const LOOKBACK_DISTANCES: [i64; 2] = [1, 3];
     if call.agent.is_allowed(
         Action::Read,
@@ -114,7 +116,8 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
         .with("indexLastUpdatePhyoffset", 0))
 }
 
-/// Handles VIEW_MESSAGE_BY_ID: returns the message at the partition and offset that a message id encodes.
+/// Handles VIEW_MESSAGE_BY_ID: returns the message at the partition and offset that a message id
+/// encodes.
 pub(crate) async fn view_message_by_id(call: &Call) -> Result<Frame> {
     let client_topic = call.request.fields.get("topic");
     let client_topic = client_topic.ok_or_else(|| {
@@ -126,7 +129,8 @@ pub(crate) async fn view_message_by_id(call: &Call) -> Result<Frame> {
     let position = MessagePosition::from_commit_log_offset(call.parse_field("offset")?);
     let message =
         read_at_offset(call, &topic.partition(position.partition)?, position.offset).await?;
-    // An id says only whether its message is in a retry topic, and that has to match the topic of the request.
+    // An id says only whether its message is in a retry topic, and that has to match the topic of
+    // the request.
     let is_id_of_topic = topic.is_retry == position.is_retry;
     let message = if is_id_of_topic { message } else { None };
     let message =
@@ -134,7 +138,8 @@ pub(crate) async fn view_message_by_id(call: &Call) -> Result<Frame> {
     messages_response(call, &topic.name, client_topic, &[message]).await
 }
 
-/// Encodes messages as a response, and waits until the connection can take it. `client_topic` is the client's name of `topic`.
+/// Encodes messages as a response, and waits until the connection can take it. `client_topic` is
+/// the client's name of `topic`.
 async fn messages_response(
     call: &Call,
     topic: &str,

@@ -1,6 +1,7 @@
 //! The offsets of queues, and those that groups commit.
 //!
-//! Clients commit each queue by itself, and with every pull. A connection buffers these commits, and flushes them together.
+//! Clients commit each queue by itself, and with every pull. A connection buffers these commits,
+//! and flushes them together.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ fn offset_response(offset: i64) -> Frame {
     Frame::default().with("offset", offset)
 }
 
-/// Returns the offset range and size of a partition. A retry topic that does not exist yet counts as empty.
+/// Returns the offset range and size of a partition. A retry topic that does not exist yet counts
+/// as empty.
 pub(crate) async fn bounds_or_empty(
     call: &Call,
     topic: &AuthorizedTopic,
@@ -54,7 +56,8 @@ pub(crate) async fn max_offset(call: &Call) -> Result<Frame> {
     ))
 }
 
-/// Responds with a partition's first offset at or after a timestamp. For a retry topic that does not exist yet, that is 0.
+/// Responds with a partition's first offset at or after a timestamp. For a retry topic that does
+/// not exist yet, that is 0.
 pub(crate) async fn offset_for_timestamp(call: &Call) -> Result<Frame> {
     let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
     let timestamp = call.parse_field("timestamp")?;
@@ -67,7 +70,8 @@ pub(crate) async fn offset_for_timestamp(call: &Call) -> Result<Frame> {
     }))
 }
 
-/// Responds with a group's committed offset in a queue (a partition). Without one, a retry topic or a small new queue is read from 0.
+/// Responds with a group's committed offset in a queue (a partition). Without one, a retry topic or
+/// a small new queue is read from 0.
 pub(crate) async fn query_committed_offset(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
@@ -100,8 +104,8 @@ pub(crate) async fn query_committed_offset(call: &Call) -> Result<Frame> {
         return Ok(offset_response(offset));
     }
 
-    // A new group reads a small queue from its start. Programs rely on this: their producer creates the topic, and their consumer finds it
-    // some seconds later.
+    // A new group reads a small queue from its start. Programs rely on this: their producer creates
+    // the topic, and their consumer finds it some seconds later.
     let may_start_at_zero =
         !starts_from_timestamp && call.request.fields.get("setZeroIfNotFound") != Some("false");
     let is_small = |range: PartitionBounds| range.start == 0 && range.bytes < SMALL_QUEUE_BYTES;
@@ -112,7 +116,8 @@ pub(crate) async fn query_committed_offset(call: &Call) -> Result<Frame> {
         .map(|()| offset_response(0))
 }
 
-/// Buffers an offset commit in the connection's cursor. [`flush_commits`] sends it to the coordinator later.
+/// Buffers an offset commit in the connection's cursor. [`flush_commits`] sends it to the
+/// coordinator later.
 pub(crate) fn buffer_commit(call: &Call) -> Result<()> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Read)?;
     let (_, topic_partition) = call.authorized_partition(Action::Read)?;
@@ -134,7 +139,8 @@ pub(crate) async fn complete_commit(call: &Call) -> Result<Frame> {
     .map(|()| Frame::default())
 }
 
-/// Flushes all offset commits that a connection has buffered. Fails only if those of `group` were not stored.
+/// Flushes all offset commits that a connection has buffered. Fails only if those of `group` were
+/// not stored.
 pub(crate) async fn flush_for_group(call: &Call, group: &str) -> Result<()> {
     flush_commits(&call.client, call.time_left())
         .await
@@ -142,7 +148,9 @@ pub(crate) async fn flush_for_group(call: &Call, group: &str) -> Result<()> {
         .map_or(Ok(()), Err)
 }
 
-/// Sends the offset commits that a connection has buffered to their coordinators, and returns the errors by group. After a transient error, the offsets stay buffered. Commits that may predate a log truncation are dropped.
+/// Sends the offset commits that a connection has buffered to their coordinators, and returns the
+/// errors by group. After a transient error, the offsets stay buffered. Commits that may predate a
+/// log truncation are dropped.
 pub(crate) async fn flush_commits(
     client: &Client,
     timeout: Duration,
@@ -203,9 +211,11 @@ fn mark_unflushed(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     state.has_unflushed_offsets = true;
 }
 
-/// Whether an offset commit may be from before a truncation of its partition's log, as after an unclean election. It would then make the group skip the records written since.
+/// Whether an offset commit may be from before a truncation of its partition's log, as after an
+/// unclean election. It would then make the group skip the records written since.
 ///
-/// A pull detects that and moves the client back, but a new connection can commit before its first pull. If a lookup fails, the result is true, to be safe.
+/// A pull detects that and moves the client back, but a new connection can commit before its first
+/// pull. If a lookup fails, the result is true, to be safe.
 async fn may_predate_truncation(
     client: &Client,
     agent: &RocketAgent,
@@ -250,14 +260,16 @@ async fn may_predate_truncation(
     })
 }
 
-/// Returns two offsets at which a partition's log was truncated: by its first unclean leader election, and by its last. Each is the end offset of the leader epoch before that election.
+/// Returns two offsets at which a partition's log was truncated: by its first unclean leader
+/// election, and by its last. Each is the end offset of the leader epoch before that election.
 pub(super) async fn truncation_offsets(
     agent: &RocketAgent,
     topic: &broker::TopicImage,
     partition_index: i32,
 ) -> Result<[i64; 2]> {
     let epoch_before_last = agent.last_truncation_epoch(topic.id, partition_index) - 1;
-    // The metadata keeps the epoch before the first such election. If it has none, the last election stands for both.
+    // The metadata keeps the epoch before the first such election. If it has none, the last
+    // election stands for both.
     let epoch_before_first = topic
         .partition(partition_index)
         .and_then(|partition| partition.election_state.assumed_offset_epoch())
@@ -278,7 +290,8 @@ struct UnflushedOffsets {
     commits: Vec<Commit>,
 }
 
-/// Takes a connection's buffered offset commits, by group, and marks their cursors as flushed. Commits for deleted topics are dropped.
+/// Takes a connection's buffered offset commits, by group, and marks their cursors as flushed.
+/// Commits for deleted topics are dropped.
 fn take_unflushed(client: &Client) -> HashMap<Arc<str>, UnflushedOffsets> {
     let mut state = client.state.lock();
     let image = client.registry.gateway.image();

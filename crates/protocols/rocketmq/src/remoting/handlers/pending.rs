@@ -1,4 +1,5 @@
-//! Messages that consumers cannot see yet: half messages, the end of their transactions, and the recall of delayed ones.
+//! Messages that consumers cannot see yet: half messages, the end of their transactions, and the
+//! recall of delayed ones.
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::access::Action;
@@ -15,7 +16,9 @@ use crate::remoting::outgoing::{send_response, transaction_id};
 const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
 
-/// Stores a half message, which stays invisible until its producer commits the transaction, and responds with the transaction id. After `check_after_ms`, the broker asks the producer for the outcome.
+/// Stores a half message, which stays invisible until its producer commits the transaction, and
+/// responds with the transaction id. After `check_after_ms`, the broker asks the producer for the
+/// outcome.
 pub(crate) async fn store_half_message(
     call: &Call,
     message: &IncomingSend,
@@ -41,7 +44,8 @@ pub(crate) async fn store_half_message(
     ))
 }
 
-/// Commits or rolls back the half (uncommitted) message that a transaction id names. The request is one-way: if it is lost, the broker's next transaction check asks the producer again.
+/// Commits or rolls back the half (uncommitted) message that a transaction id names. The request is
+/// one-way: if it is lost, the broker's next transaction check asks the producer again.
 pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
     let parsed_id = call
         .required_field("transactionId")?
@@ -92,7 +96,9 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     Ok(response.with("msgId", pending.message_id))
 }
 
-/// Applies a producer's decision to a message that consumers cannot see yet: commits or rolls back a transactional one, or cancels (recalls) a delayed one. `handle` names the message, and `event` names the decision in the message trace.
+/// Applies a producer's decision to a message that consumers cannot see yet: commits or rolls back
+/// a transactional one, or cancels (recalls) a delayed one. `handle` names the message, and `event`
+/// names the decision in the message trace.
 async fn resolve_pending_message(
     call: &Call,
     topic: &str,

@@ -1,7 +1,7 @@
 //! Pulls.
 //!
-//! A pull below the start of the log is served from the start, because "from first" always asks for 0. Gaps do no harm:
-//! clients go on from `nextBeginOffset`.
+//! A pull below the start of the log is served from the start, because "from first" always asks
+//! for 0. Gaps do no harm: clients go on from `nextBeginOffset`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ const FLAG_HAS_FILTER: i32 = 4;
 /// About the memory of a pull that waits.
 const WAITING_PULL_BYTES: usize = 3 << 10;
 
-/// How often a pull looks for a retry topic that does not exist yet. A message waits at least a second in it.
+/// How often a pull looks for a retry topic that does not exist yet. A message waits at least a
+/// second in it.
 const RETRY_TOPIC_POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// A pull that has been checked.
@@ -49,7 +50,8 @@ pub(crate) struct ValidatedPull {
 
 /// Validates a pull, RocketMQ's fetch request, and reserves memory for its long poll.
 ///
-/// A pull can carry an offset commit. That is buffered at once, so that it stays in order with the commits of later requests.
+/// A pull can carry an offset commit. That is buffered at once, so that it stays in order with the
+/// commits of later requests.
 pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Read)?;
     let (topic, topic_partition) = call.authorized_partition(Action::Read)?;
@@ -93,7 +95,9 @@ pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
     })
 }
 
-/// Handles a pull, RocketMQ's fetch request: responds with messages, or with the offset to continue from. An offset reset of the group, or a truncation of the log, ends its long poll and redirects the consumer.
+/// Handles a pull, RocketMQ's fetch request: responds with messages, or with the offset to continue
+/// from. An offset reset of the group, or a truncation of the log, ends its long poll and redirects
+/// the consumer.
 pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
     let ValidatedPull {
         group,
@@ -129,7 +133,8 @@ pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
         tokio::select! {
             biased;
             pulled = &mut reading => {
-                // The log may have been truncated while the pull waited, so its messages cannot be trusted.
+                // The log may have been truncated while the pull waited, so its messages cannot be
+                // trusted.
                 if Box::pin(rewind_after_truncation(call, &pull)).await? {
                     let same_offset = PullResult { next: *offset, ..PullResult::default() };
                     return Ok(pull_response(Code::PullAgain as i16, &same_offset));
@@ -183,10 +188,12 @@ pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
         }))
 }
 
-/// Builds the response to a pull at `offset` that has found no messages. Its code tells the client to move, to pull again at once, or that there is nothing new.
+/// Builds the response to a pull at `offset` that has found no messages. Its code tells the client
+/// to move, to pull again at once, or that there is nothing new.
 fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
     if pulled.next < offset {
-        // The log ends before the offset. If the log begins at 0, the topic may have been recreated, so the client starts over.
+        // The log ends before the offset. If the log begins at 0, the topic may have been
+        // recreated, so the client starts over.
         let next = if pulled.start == 0 { 0 } else { pulled.next };
         pull_response(Code::OffsetMoved as i16, &PullResult { next, ..pulled })
     } else if pulled.next > offset && pulled.next < pulled.end {
@@ -197,7 +204,9 @@ fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
     }
 }
 
-/// Moves a client's cursor (its position in the partition) back if the log was truncated below the pull's offset, as after an unclean leader election. Otherwise the client would skip the records written since.
+/// Moves a client's cursor (its position in the partition) back if the log was truncated below the
+/// pull's offset, as after an unclean leader election. Otherwise the client would skip the records
+/// written since.
 ///
 /// Returns whether there was a truncation that this cursor had not been checked against.
 async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bool> {
@@ -230,7 +239,8 @@ async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bo
 
     let truncations @ [first_truncation, last_truncation] =
         super::offsets::truncation_offsets(&call.agent, topic, topic_partition.1).await?;
-    // The coordinator has already moved the stored offset back to the first truncation after its commit.
+    // The coordinator has already moved the stored offset back to the first truncation after its
+    // commit.
     let stored_offset = call
         .agent
         .committed_pull_offset(group, topic_partition.clone(), CALL_TIME)
@@ -250,7 +260,8 @@ async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bo
                         last_truncation
                     })
                 }
-                // A new connection does not show where its offset is from. A group that has committed later records has followed already.
+                // A new connection does not show where its offset is from. A group that has
+                // committed later records has followed already.
                 _ => stored_offset.filter(|stored_offset| {
                     truncations
                         .iter()
@@ -304,7 +315,8 @@ fn trace_deliveries(call: &Call, pull: &ValidatedPull, pulled: &PullResult, next
     }
 }
 
-/// Reads the messages for a pull that match the consumer's filter, and long-polls for the first if the pull allows it. A group's retry topic is created on demand, so this also waits for that.
+/// Reads the messages for a pull that match the consumer's filter, and long-polls for the first if
+/// the pull allows it. A group's retry topic is created on demand, so this also waits for that.
 async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullResult> {
     let ValidatedPull {
         topic,
@@ -350,7 +362,8 @@ async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullRes
         wait: time_left(),
     };
     match &topic.image {
-        // Retry topics are not read ahead, because the permission for each retry is checked when it is read.
+        // Retry topics are not read ahead, because the permission for each retry is checked when it
+        // is read.
         Some(image) if !topic.is_retry => {
             read_with_read_ahead(call, &validated.group, image.id, pull).await
         }
@@ -358,7 +371,8 @@ async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullRes
     }
 }
 
-/// The limit in a field of the request, up to `max`. A field that is missing or not positive means `max`.
+/// The limit in a field of the request, up to `max`. A field that is missing or not positive means
+/// `max`.
 fn parse_limit(call: &Call, field: &str, max: usize) -> Result<usize> {
     let requested = call
         .parse_optional_field::<i64>(field)?
@@ -369,9 +383,11 @@ fn parse_limit(call: &Call, field: &str, max: usize) -> Result<usize> {
     })
 }
 
-/// Serves a pull from the messages that earlier pulls have read ahead, or else from the log. Keeps the surplus for the next pull.
+/// Serves a pull from the messages that earlier pulls have read ahead, or else from the log. Keeps
+/// the surplus for the next pull.
 ///
-/// Reading ahead begins only when a consumer continues where it has just stopped. A consumer that jumps around would use up its fetch quota for messages that it never gets.
+/// Reading ahead begins only when a consumer continues where it has just stopped. A consumer that
+/// jumps around would use up its fetch quota for messages that it never gets.
 async fn read_with_read_ahead(
     call: &Call,
     group: &Arc<str>,
@@ -414,7 +430,8 @@ async fn read_with_read_ahead(
     Ok(pulled)
 }
 
-/// Reads from the log until the read-ahead buffer has enough messages for the pull, or the log has no more. It waits only for a first message.
+/// Reads from the log until the read-ahead buffer has enough messages for the pull, or the log has
+/// no more. It waits only for a first message.
 async fn fill_read_ahead(
     call: &Call,
     read_ahead: &mut ReadAhead,
@@ -447,7 +464,8 @@ async fn fill_read_ahead(
                 read_ahead.append(more, registry.now());
             }
             Err(error) if !has_messages => return Err(error.into()),
-            // A failure, or a log that has become shorter. Serve the messages that are there, and leave that to the next pull.
+            // A failure, or a log that has become shorter. Serve the messages that are there, and
+            // leave that to the next pull.
             _ => break,
         }
 

@@ -1,4 +1,5 @@
-//! The reply to a request. It goes to the connection of the requester, at any node, and is not stored.
+//! The reply to a request. It goes to the connection of the requester, at any node, and is not
+//! stored.
 
 use broker::NodeId;
 
@@ -13,7 +14,8 @@ use crate::remoting::wire::MessagePosition;
 /// The request that brings a reply.
 const PUSH_REPLY: i16 = 326;
 
-/// Handles a reply of RocketMQ's request-reply messaging: passes it to the connection that sent the request message, on whichever node. Stores nothing.
+/// Handles a reply of RocketMQ's request-reply messaging: passes it to the connection that sent the
+/// request message, on whichever node. Stores nothing.
 pub(crate) async fn handle(call: &Call) -> Result<Frame> {
     let properties = SendField::PROPERTIES.value(call);
     let host = call.client.listener_address.host;
@@ -32,7 +34,8 @@ pub(crate) async fn handle(call: &Call) -> Result<Frame> {
         Code::Illegal.with_message("the reply does not name a requester of this cluster")
     })?;
     let integer_field = |field: SendField| field.parse::<i64>(call).map(Option::unwrap_or_default);
-    // Clients require all fields of a stored message, so those without a meaning here get fixed values. `TBW102` is RocketMQ's default topic.
+    // Clients require all fields of a stored message, so those without a meaning here get fixed
+    // values. `TBW102` is RocketMQ's default topic.
     let reply = Frame {
         body: call.request.body.to_vec(),
         ..Frame::new(PUSH_REPLY)

@@ -1,6 +1,9 @@
-//! Handles a failed message: it is delivered again from the group's retry topic, or becomes a dead letter.
+//! Handles a failed message: it is delivered again from the group's retry topic, or becomes a dead
+//! letter.
 //!
-//! A client names the message by its partition and offset. If that fails, or an ordered consumer has used up its attempts, the client sends the whole message. Both requests get their response once all in-sync replicas have the copy.
+//! A client names the message by its partition and offset. If that fails, or an ordered consumer
+//! has used up its attempts, the client sends the whole message. Both requests get their response
+//! once all in-sync replicas have the copy.
 
 use std::borrow::Cow;
 
@@ -30,8 +33,8 @@ const DEFAULT_MAX_RETRIES: i32 = 16;
 /// The delay level of the first retry.
 const FIRST_RETRY_DELAY_LEVEL: i64 = 3;
 
-/// Handles a failed message that a consumer names by its position. Copies it to the group's retry topic, or to its dead-letter topic once
-/// the retries are used up.
+/// Handles a failed message that a consumer names by its position. Copies it to the group's retry
+/// topic, or to its dead-letter topic once the retries are used up.
 pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("group")?, Action::Read)?;
     let position = MessagePosition::from_commit_log_offset(call.parse_field("offset")?);
@@ -47,7 +50,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         position.partition,
     );
 
-    // The reads are limited, because a message can have megabytes while its request counts for almost no memory.
+    // The reads are limited, because a message can have megabytes while its request counts for
+    // almost no memory.
     let _permit = call.client.send_back_permits.acquire().await;
     let stored = read_at_offset(call, &topic_partition, position.offset).await?;
     let stored =
@@ -81,7 +85,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let previous_retry = previous_retry.unwrap_or_else(|| RetryInfo {
         failures: 0,
         origin: (original_topic, topic_partition.1),
-        // A client has written such a record to the retry topic. It never was in the original topic.
+        // A client has written such a record to the retry topic. It never was in the original
+        // topic.
         offset: if position.is_retry { -1 } else { stored.offset },
         client_topic: client_topic.to_owned(),
         is_from_caller: false,
@@ -91,7 +96,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let max_retries = call
         .parse_optional_field("maxReconsumeTimes")?
         .filter(|max| *max >= 0);
-    // A delay level is an index into RocketMQ's table of delays. 0 leaves it to the broker, and a negative one asks for a dead letter (`None`).
+    // A delay level is an index into RocketMQ's table of delays. 0 leaves it to the broker, and a
+    // negative one asks for a dead letter (`None`).
     let delay_level = match delay_level {
         _ if previous_retry.failures >= max_retries.unwrap_or(DEFAULT_MAX_RETRIES) => None,
         0 => Some(FIRST_RETRY_DELAY_LEVEL + i64::from(previous_retry.failures)),
@@ -117,7 +123,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
-/// Handles a failed message that a consumer sends in full to its group's retry topic. It is stored for a delayed retry, or as a dead letter once the retries are used up.
+/// Handles a failed message that a consumer sends in full to its group's retry topic. It is stored
+/// for a delayed retry, or as a dead letter once the retries are used up.
 pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -> Result<Frame> {
     let group = message
         .topic
@@ -134,7 +141,8 @@ pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -
         .parse(call)?
         .filter(|max| *max >= 0);
 
-    // An ordered consumer has made all its attempts itself. Older clients do not count the last one.
+    // An ordered consumer has made all its attempts itself. Older clients do not count the last
+    // one.
     let is_orderly = call
         .client
         .state
@@ -174,7 +182,8 @@ pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -
     Ok(send_response(call, message, 0, offset))
 }
 
-/// Prefixes `topic` with the group's namespace, if the client subscribes to the topic only under that longer name. An ordered consumer leaves the namespace out when it sends a message back.
+/// Prefixes `topic` with the group's namespace, if the client subscribes to the topic only under
+/// that longer name. An ordered consumer leaves the namespace out when it sends a message back.
 fn with_namespace(call: &Call, group: &str, topic: &str) -> String {
     let state = call.client.state.lock();
     let is_subscribed = |name: &String| {
@@ -200,7 +209,9 @@ fn first_record(batch: &Bytes) -> Result<Record<'_>> {
     record.ok_or_else(|| Code::Failed.with_message("the message cannot be copied"))
 }
 
-/// Stores a copy of a failed message under the same id, and returns its offset. With a `delay_level`, an index into RocketMQ's table of delays, the copy goes to the group's retry topic. Without one, it is a dead letter.
+/// Stores a copy of a failed message under the same id, and returns its offset. With a
+/// `delay_level`, an index into RocketMQ's table of delays, the copy goes to the group's retry
+/// topic. Without one, it is a dead letter.
 async fn store_failed_message(
     call: &Call,
     group: &str,

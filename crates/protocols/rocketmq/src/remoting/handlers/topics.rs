@@ -1,6 +1,7 @@
 //! The name server's responses, and mqadmin's requests about topics.
 //!
-//! The cluster appears as one broker. So a queue keeps its identity through a change of leader, and no route has to change.
+//! The cluster appears as one broker. So a queue keeps its identity through a change of leader, and
+//! no route has to change.
 
 use broker::access::{Action, Resource};
 use broker::is_internal;
@@ -27,10 +28,12 @@ fn broker_json(call: &Call) -> Value {
     json!({"brokerAddrs": {"0": call.client.listener_address.advertised}, "brokerName": BROKER_NAME, "cluster": BROKER_NAME})
 }
 
-/// Handles a route query, RocketMQ's Metadata request. The cluster appears as one broker, with one queue for each partition of the topic.
+/// Handles a route query, RocketMQ's Metadata request. The cluster appears as one broker, with one
+/// queue for each partition of the topic.
 pub(crate) fn topic_route(call: &Call) -> Result<Frame> {
     let queues = match call.required_field("topic")? {
-        // A producer asks for this route when its topic does not exist, and then sends to create it.
+        // A producer asks for this route when its topic does not exist, and then sends to create
+        // it.
         DEFAULT_TOPIC => {
             Code::NoTopic.ensure(
                 call.gateway().config().auto_create_topics_enable,
@@ -58,7 +61,8 @@ pub(crate) fn cluster_info(call: &Call) -> Frame {
     )
 }
 
-/// Responds with the runtime statistics that mqadmin's `clusterList` reads. That tool fails on a missing one, so most are reported as 0.
+/// Responds with the runtime statistics that mqadmin's `clusterList` reads. That tool fails on a
+/// missing one, so most are reported as 0.
 pub(crate) fn runtime_statistics() -> Frame {
     const ZERO_STATISTICS: &str = "putTps getTransferredTps getTransferedTps sendThreadPoolQueueSize pullThreadPoolQueueSize \
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
@@ -80,7 +84,8 @@ pub(crate) fn runtime_statistics() -> Frame {
     Frame::with_body(json!({"table": table.collect::<serde_json::Map<_, _>>()}))
 }
 
-/// Lists the topics that the caller may describe. mqadmin's `consumerProgress` finds groups by their retry topics, so every group has one here.
+/// Lists the topics that the caller may describe. mqadmin's `consumerProgress` finds groups by
+/// their retry topics, so every group has one here.
 pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
     let gateway = call.gateway();
     let agent = &call.agent;
@@ -108,7 +113,8 @@ pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
     ))
 }
 
-/// Handles mqadmin's `topicStatus`: returns the offsets of each partition, and the time of its last message.
+/// Handles mqadmin's `topicStatus`: returns the offsets of each partition, and the time of its last
+/// message.
 pub(crate) async fn topic_status(call: &Call) -> Result<Frame> {
     let topic = &call.authorized_topic(call.required_field("topic")?, Action::Describe)?;
     let row = |topic_partition| async move {

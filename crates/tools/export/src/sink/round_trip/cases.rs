@@ -1,4 +1,5 @@
-//! Random values for each type of the three formats, as JSON texts. The dice know what a reader has to see.
+//! Random values for each type of the three formats, as JSON texts. The dice know what a reader has
+//! to see.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::SignedDuration;
@@ -129,7 +130,8 @@ fn avro_types() -> Vec<(String, Class)> {
     all
 }
 
-/// The Protobuf types to test, each with the class of values to generate for it. A leading dot stands for `google.protobuf.`.
+/// The Protobuf types to test, each with the class of values to generate for it. A leading dot
+/// stands for `google.protobuf.`.
 fn protobuf_types() -> Vec<(String, Class)> {
     let any = &[
         r#"{"@type":"x/google.protobuf.Int64Value","value":"9007199254740993"}"#,
@@ -233,7 +235,8 @@ impl Dice {
                 let after = self.below(scale + 2);
                 let text = self.number(before, after);
                 let fits = before <= precision - scale && after <= scale;
-                // In a union with a double, a number that no branch holds becomes the nearest double.
+                // In a union with a double, a number that no branch holds becomes the nearest
+                // double.
                 case(
                     if fits && self.below(2) == 0 {
                         text
@@ -292,7 +295,8 @@ impl Dice {
         }
     }
 
-    /// Generates a floating-point value, of 32 bits if `is_short`. A fraction has no more digits than its type, because the type rounds it.
+    /// Generates a floating-point value, of 32 bits if `is_short`. A fraction has no more digits
+    /// than its type, because the type rounds it.
     fn float(&mut self, is_short: bool) -> Case {
         let bits = self.next();
         let any = if is_short {
@@ -316,7 +320,8 @@ impl Dice {
         }
     }
 
-    /// Generates a date, a time or a timestamp of `class`, including edge cases such as leap seconds, excess digits and time zones.
+    /// Generates a date, a time or a timestamp of `class`, including edge cases such as leap
+    /// seconds, excess digits and time zones.
     fn time(&mut self, class: Class) -> Case {
         let any = i16::try_from(1 + self.below(9_999)).unwrap();
         let day = self.pick(&[

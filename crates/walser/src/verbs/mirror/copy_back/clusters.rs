@@ -17,7 +17,8 @@ use crate::failure::Failure;
 use crate::verbs::config;
 use crate::verbs::ranges::{self, OffsetRanges, RangeReader};
 
-/// So many offsets before the promotion are compared. The last of them may be markers of transactions.
+/// So many offsets before the promotion are compared. The last of them may be markers of
+/// transactions.
 const COMPARED_OFFSETS: i64 = 20;
 
 /// Both clusters, and what the target has of each partition.
@@ -30,7 +31,9 @@ pub(super) struct ClusterPair {
 }
 
 impl ClusterPair {
-    /// Pairs the partitions of a promoted mirror in the local cluster with those in `target`. Fails unless `target` is the mirror's former source, and still has each topic with as many partitions.
+    /// Pairs the partitions of a promoted mirror in the local cluster with those in `target`. Fails
+    /// unless `target` is the mirror's former source, and still has each topic with as many
+    /// partitions.
     pub(super) async fn open(
         local: Cluster,
         target: Cluster,
@@ -104,7 +107,8 @@ impl ClusterPair {
         .await
     }
 
-    /// Compares the last records before the mirror's promotion in both clusters, and fails if they differ. That can happen after a forced promotion, if the source had replaced records.
+    /// Compares the last records before the mirror's promotion in both clusters, and fails if they
+    /// differ. That can happen after a forced promotion, if the source had replaced records.
     pub(super) async fn ensure_same_history(&self) -> Result<(), Failure> {
         let mut local_hashes = self.hash_records_before_promotion(&self.local).await?;
         for (position, target_hash) in self.hash_records_before_promotion(&self.target).await? {
@@ -122,7 +126,8 @@ impl ClusterPair {
         Ok(())
     }
 
-    /// Returns a hash of each of the last records before the mirror's promotion, as far as `cluster` still has them. Both clusters should agree on those.
+    /// Returns a hash of each of the last records before the mirror's promotion, as far as
+    /// `cluster` still has them. Both clusters should agree on those.
     async fn hash_records_before_promotion(
         &self,
         cluster: &Cluster,
@@ -164,7 +169,8 @@ impl ClusterPair {
         Ok(hashes)
     }
 
-    /// Describes what is not copied back to the mirror's former source: topics that were not promoted, delayed records and schemas.
+    /// Describes what is not copied back to the mirror's former source: topics that were not
+    /// promoted, delayed records and schemas.
     pub(super) async fn describe_uncopied(
         &self,
         promotion: &Promotion,
@@ -206,7 +212,10 @@ impl ClusterPair {
         Ok(notes)
     }
 
-    /// Reads the target cluster's logs from where the last call ended, and records in `offset_maps` which records are copies of local ones. Also loads the progress that an earlier run has committed. Returns a note for each partition where the target has deleted records that might have shown an earlier copy.
+    /// Reads the target cluster's logs from where the last call ended, and records in `offset_maps`
+    /// which records are copies of local ones. Also loads the progress that an earlier run has
+    /// committed. Returns a note for each partition where the target has deleted records that might
+    /// have shown an earlier copy.
     pub(super) async fn scan_target(&mut self) -> Result<Vec<String>, Failure> {
         let entire_log = Position::Start..Position::End;
         let mut ranges = ranges::resolve_ranges(
@@ -290,7 +299,9 @@ impl ClusterPair {
         Ok(trimmed.into_iter().map(note).collect())
     }
 
-    /// Saves the progress of the copy: commits the ends of `local_ranges` in a local consumer group, as the offsets up to which the target cluster has all records. [`Self::scan_target`] must have read their copies before.
+    /// Saves the progress of the copy: commits the ends of `local_ranges` in a local consumer
+    /// group, as the offsets up to which the target cluster has all records. [`Self::scan_target`]
+    /// must have read their copies before.
     pub(super) async fn save_progress(&self, local_ranges: &OffsetRanges) -> Result<(), Failure> {
         let offsets = self
             .offset_maps
@@ -313,7 +324,8 @@ impl ClusterPair {
         .await?)
     }
 
-    /// Returns the part of each of `local_ranges` that the target cluster lacks. Also returns a note for each partition whose uncopied records are already deleted locally.
+    /// Returns the part of each of `local_ranges` that the target cluster lacks. Also returns a
+    /// note for each partition whose uncopied records are already deleted locally.
     pub(super) fn missing_ranges(
         &self,
         local_ranges: &OffsetRanges,
@@ -338,7 +350,8 @@ impl ClusterPair {
     }
 }
 
-/// Fails if the leader in the `target` cluster has records beyond `high_watermark`. Consumers cannot see them yet, and they may be copies from a run that was killed.
+/// Fails if the leader in the `target` cluster has records beyond `high_watermark`. Consumers
+/// cannot see them yet, and they may be copies from a run that was killed.
 async fn ensure_fully_replicated(
     target: &Cluster,
     topic_partition: &TopicPartition,

@@ -1,4 +1,5 @@
-//! Finds the keys that were deleted here so long ago that compaction has removed their tombstones. The target still has their values.
+//! Finds the keys that were deleted here so long ago that compaction has removed their tombstones.
+//! The target still has their values.
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -14,7 +15,9 @@ use crate::failure::Failure;
 use crate::verbs::config;
 use crate::verbs::ranges::{self, OffsetRanges, RangeReader};
 
-/// Builds a tombstone for each key that the target cluster still has, but whose tombstone compaction has already removed locally. Reads each compacted partition with new records completely, in both clusters.
+/// Builds a tombstone for each key that the target cluster still has, but whose tombstone
+/// compaction has already removed locally. Reads each compacted partition with new records
+/// completely, in both clusters.
 pub(super) async fn rebuild_tombstones(
     clusters: &ClusterPair,
     local_ranges: &OffsetRanges,
@@ -58,7 +61,8 @@ pub(super) async fn rebuild_tombstones(
     Ok(tombstones)
 }
 
-/// Returns the keys of one partition that were deleted locally, but not in the target cluster: their latest value there came from the local cluster, which no longer has the key.
+/// Returns the keys of one partition that were deleted locally, but not in the target cluster:
+/// their latest value there came from the local cluster, which no longer has the key.
 async fn deleted_keys(
     clusters: &ClusterPair,
     topic_partition: &TopicPartition,

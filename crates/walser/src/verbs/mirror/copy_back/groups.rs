@@ -21,7 +21,8 @@ pub(super) struct GroupToCopy {
     has_target_members: bool,
 }
 
-/// Fetches, from both clusters, the offsets of each local group that has some in the promoted partitions, the keys of `offset_maps`. Skips the groups that match a pattern in `excluded`.
+/// Fetches, from both clusters, the offsets of each local group that has some in the promoted
+/// partitions, the keys of `offset_maps`. Skips the groups that match a pattern in `excluded`.
 pub(super) async fn fetch_groups(
     local: &Cluster,
     target: &Cluster,
@@ -69,7 +70,8 @@ pub(super) async fn fetch_groups(
     Ok(groups)
 }
 
-/// Predicts the notes that copying the offsets of `groups` to the target cluster will give, once the `missing` records are copied. A note warns that a group will get records twice.
+/// Predicts the notes that copying the offsets of `groups` to the target cluster will give, once
+/// the `missing` records are copied. A note warns that a group will get records twice.
 pub(super) fn planned_notes(
     groups: &[GroupToCopy],
     missing: &OffsetRanges,
@@ -103,7 +105,9 @@ struct OffsetChanges {
 }
 
 impl GroupToCopy {
-    /// Returns why this group's running members prevent copying its offsets to the target cluster, if they do. Local members always do. Members at the target may keep running if they would get no record that the group has processed locally.
+    /// Returns why this group's running members prevent copying its offsets to the target cluster,
+    /// if they do. Local members always do. Members at the target may keep running if they would
+    /// get no record that the group has processed locally.
     pub(super) fn blocking_reason(
         &self,
         missing: &OffsetRanges,
@@ -134,7 +138,9 @@ impl GroupToCopy {
         }
     }
 
-    /// Translates the group's locally committed offsets into offsets of the target cluster. Returns those that differ from what the group has committed there, with a note wherever the group will get records twice.
+    /// Translates the group's locally committed offsets into offsets of the target cluster. Returns
+    /// those that differ from what the group has committed there, with a note wherever the group
+    /// will get records twice.
     fn translate_offsets(
         &self,
         local_offsets: &[CommittedOffset],
@@ -172,7 +178,8 @@ impl GroupToCopy {
         changes
     }
 
-    /// Fetches the group's current local offsets, translates them to the offsets of the copied records, and commits them in the `target` cluster. Returns notes for the user.
+    /// Fetches the group's current local offsets, translates them to the offsets of the copied
+    /// records, and commits them in the `target` cluster. Returns notes for the user.
     pub(super) async fn commit_at_target(
         &self,
         local: &Cluster,

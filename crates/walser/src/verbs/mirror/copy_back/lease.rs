@@ -12,7 +12,8 @@ use crate::failure::Failure;
 use crate::verbs::mirror::status::call_mirror_api;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// A run stops so long before its lease may end, so that its last batches arrive before another run looks.
+/// A run stops so long before its lease may end, so that its last batches arrive before another run
+/// looks.
 const SAFETY_MARGIN: Duration = Duration::from_secs(5);
 
 struct CopyBackLease<'a> {
@@ -20,7 +21,8 @@ struct CopyBackLease<'a> {
     token: u64,
 }
 
-/// Runs `work` under the mirror's copy-back lease, so that no other run copies at the same time. Cancels `work` if the lease is lost.
+/// Runs `work` under the mirror's copy-back lease, so that no other run copies at the same time.
+/// Cancels `work` if the lease is lost.
 pub(super) async fn with_lease(
     env: &Env,
     mirror: &MirrorArgs,
@@ -32,13 +34,15 @@ pub(super) async fn with_lease(
     };
     let safe_until = lease.acquire().await?;
 
-    // `biased` checks the lease before the work continues, which matters after a pause of the process.
+    // `biased` checks the lease before the work continues, which matters after a pause of the
+    // process.
     let result = tokio::select! {
         biased;
         failure = lease.renew_until_lost(safe_until) => Err(failure),
         result = work => result,
     };
-    // After a failure, batches may still be in flight, so the lease is not released and runs out by itself.
+    // After a failure, batches may still be in flight, so the lease is not released and runs out by
+    // itself.
     if result.is_ok() {
         timeout(SAFETY_MARGIN, lease.release()).await;
     }
@@ -46,9 +50,11 @@ pub(super) async fn with_lease(
 }
 
 impl CopyBackLease<'_> {
-    /// Requests or renews the lease. Returns until when the run may safely work, or `None` if another run holds it.
+    /// Requests or renews the lease. Returns until when the run may safely work, or `None` if
+    /// another run holds it.
     async fn request(&self) -> Result<Option<Deadline>, Failure> {
-        // Counts from before the request, because the broker starts the lease at some point during it.
+        // Counts from before the request, because the broker starts the lease at some point during
+        // it.
         let safe_until = Deadline::after(LEASE_TIME.saturating_sub(SAFETY_MARGIN));
         let claim = Claim {
             name: self.mirror.name.clone(),
@@ -71,8 +77,8 @@ impl CopyBackLease<'_> {
             .map(drop)
     }
 
-    /// Acquires the lease, and returns until when the run may safely work. Waits long enough for the lease of a dead run to expire, and
-    /// then fails.
+    /// Acquires the lease, and returns until when the run may safely work. Waits long enough for
+    /// the lease of a dead run to expire, and then fails.
     async fn acquire(&self) -> Result<Deadline, Failure> {
         let deadline = Deadline::after(LEASE_TIME + SAFETY_MARGIN);
         let mut has_announced_wait = false;
@@ -95,7 +101,8 @@ impl CopyBackLease<'_> {
         }
     }
 
-    /// Renews the lease periodically. Returns a failure once another run has it, or once `safe_until` passes without a renewal.
+    /// Renews the lease periodically. Returns a failure once another run has it, or once
+    /// `safe_until` passes without a renewal.
     async fn renew_until_lost(&self, mut safe_until: Deadline) -> Failure {
         loop {
             let mut timer = Timer::at(safe_until);

@@ -1,11 +1,13 @@
-//! Tracks which records of one partition at the target are copies, and which offsets they have in the local cluster. No I/O.
+//! Tracks which records of one partition at the target are copies, and which offsets they have in
+//! the local cluster. No I/O.
 
 use std::ops::Range;
 
 use client::ConsumedRecord;
 use records::Offset;
 
-/// The header of a copied record, with its local `TOPIC_ID:PARTITION:OFFSET`. The topic's id distinguishes it from a header that a program has passed on from another topic.
+/// The header of a copied record, with its local `TOPIC_ID:PARTITION:OFFSET`. The topic's id
+/// distinguishes it from a header that a program has passed on from another topic.
 pub(super) const ORIGIN_HEADER: &str = "walser-origin";
 
 /// The offset in that header of a tombstone that compaction has removed here.
@@ -18,7 +20,8 @@ struct CopiedRange {
     target_start: Offset,
 }
 
-/// Maps the offsets of one local partition to those of its copies in the target cluster, since the mirror's promotion.
+/// Maps the offsets of one local partition to those of its copies in the target cluster, since the
+/// mirror's promotion.
 #[derive(Clone)]
 pub(super) struct OffsetMap {
     /// `TOPIC_ID:PARTITION`.
@@ -38,12 +41,15 @@ pub(super) struct OffsetMap {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TranslatedOffset {
     pub(super) offset: Offset,
-    /// Whether the offset is before a record that only the target has, so that the group gets later copies a second time.
+    /// Whether the offset is before a record that only the target has, so that the group gets later
+    /// copies a second time.
     pub(super) causes_duplicates: bool,
 }
 
 impl OffsetMap {
-    /// Creates the map of a partition without known copies. Below `promotion_offset`, where the mirror was promoted, both clusters have the same records. `partition_label` is the local `TOPIC_ID:PARTITION`.
+    /// Creates the map of a partition without known copies. Below `promotion_offset`, where the
+    /// mirror was promoted, both clusters have the same records. `partition_label` is the local
+    /// `TOPIC_ID:PARTITION`.
     pub(super) fn new(partition_label: String, promotion_offset: Offset) -> OffsetMap {
         OffsetMap {
             partition_label,
@@ -73,7 +79,8 @@ impl OffsetMap {
         self.copied_end() > self.promotion_offset
     }
 
-    /// The local offset below which all records are copied, by the target's log or by what an earlier run has stored.
+    /// The local offset below which all records are copied, by the target's log or by what an
+    /// earlier run has stored.
     pub(super) fn copied_end(&self) -> Offset {
         self.copied_end_in_log().max(self.saved_progress)
     }
@@ -85,8 +92,8 @@ impl OffsetMap {
             .map_or(self.promotion_offset, |range| range.local.end)
     }
 
-    /// The metadata to commit with the offset that stores the copy's progress. It identifies this promotion, and has the target's log
-    /// end.
+    /// The metadata to commit with the offset that stores the copy's progress. It identifies this
+    /// promotion, and has the target's log end.
     pub(super) fn progress_metadata(&self) -> String {
         format!(
             "{} {}",
@@ -95,7 +102,9 @@ impl OffsetMap {
         )
     }
 
-    /// Adopts the progress that an earlier run of copy-back has committed: `offset`, with its `metadata`. Ignores it if it belongs to another promotion, or if the target has lost records since. The target's log must have been scanned before.
+    /// Adopts the progress that an earlier run of copy-back has committed: `offset`, with its
+    /// `metadata`. Ignores it if it belongs to another promotion, or if the target has lost records
+    /// since. The target's log must have been scanned before.
     pub(super) fn restore_progress(&mut self, offset: Offset, metadata: &str) {
         let Some((promotion, target_end)) = metadata.split_once(' ') else {
             return;
@@ -109,7 +118,9 @@ impl OffsetMap {
         }
     }
 
-    /// Returns the local offset of a record in the target cluster. Below the promotion, both logs have the same offsets. A later copy names its local offset in a header. `None` if the local cluster has never had the record.
+    /// Returns the local offset of a record in the target cluster. Below the promotion, both logs
+    /// have the same offsets. A later copy names its local offset in a header. `None` if the local
+    /// cluster has never had the record.
     pub(super) fn local_offset_of(&self, record: &ConsumedRecord) -> Option<Offset> {
         if record.offset < self.promotion_offset {
             return Some(record.offset);
@@ -124,7 +135,8 @@ impl OffsetMap {
         (label == self.partition_label).then_some(Offset(offset.parse().ok()?))
     }
 
-    /// Registers the next record of the target's log, as a copy or as a record that only the target has. Ignores rebuilt tombstones.
+    /// Registers the next record of the target's log, as a copy or as a record that only the target
+    /// has. Ignores rebuilt tombstones.
     pub(super) fn add_target_record(&mut self, record: &ConsumedRecord) {
         match self.local_offset_of(record) {
             Some(NO_ORIGIN) => {}
@@ -132,9 +144,12 @@ impl OffsetMap {
         }
     }
 
-    /// Registers the record at `target_offset` in the target cluster. `origin` is the local offset that its header names, if it is a copy. Extends the last range where the offsets are consecutive.
+    /// Registers the record at `target_offset` in the target cluster. `origin` is the local offset
+    /// that its header names, if it is a copy. Extends the last range where the offsets are
+    /// consecutive.
     fn add_target_offset(&mut self, target_offset: Offset, origin: Option<Offset>) {
-        // A record with an origin that was seen before is no copy either: a program has sent it again, with its header.
+        // A record with an origin that was seen before is no copy either: a program has sent it
+        // again, with its header.
         let Some(origin) = origin.filter(|origin| *origin >= self.copied_end_in_log()) else {
             match self
                 .target_only_ranges
@@ -177,7 +192,10 @@ impl OffsetMap {
         self.scanned_end = end;
     }
 
-    /// Translates a group's `local_offset` into the offset that it gets in the target cluster, where it has committed `target_offset` so far. The group skips no record that only the target has, and never moves back. Stopping before such a record makes it read some copies a second time.
+    /// Translates a group's `local_offset` into the offset that it gets in the target cluster,
+    /// where it has committed `target_offset` so far. The group skips no record that only the
+    /// target has, and never moves back. Stopping before such a record makes it read some copies a
+    /// second time.
     pub(super) fn translate_group_offset(
         &self,
         local_offset: Offset,
@@ -228,7 +246,8 @@ impl CopiedRange {
 mod tests {
     use super::*;
 
-    /// The target's log from the promotion at offset 10 on. A number is the origin of a copy, and `x` a record of its own.
+    /// The target's log from the promotion at offset 10 on. A number is the origin of a copy, and
+    /// `x` a record of its own.
     fn origins(log: &str) -> OffsetMap {
         let mut origins = OffsetMap::new(String::new(), Offset(10));
         for (at, word) in (10..).zip(log.split_whitespace()) {

@@ -1,6 +1,7 @@
 //! Appends records at the target, with at most one batch under way for each partition.
 //!
-//! Invariant: no record is sent before all earlier ones of its partition are stored. So a run that fails leaves no gap.
+//! Invariant: no record is sent before all earlier ones of its partition are stored. So a run that
+//! fails leaves no gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +27,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// An idempotent producer for the target cluster, with at most one batch in flight for each partition.
+/// An idempotent producer for the target cluster, with at most one batch in flight for each
+/// partition.
 pub(super) struct CopyProducer {
     target: Cluster,
     producer_id: ProducerId,
@@ -38,7 +40,8 @@ pub(super) struct CopyProducer {
 }
 
 impl CopyProducer {
-    /// Gets a producer id from `target`, with retries, and reads the batch size limits there of the topics in `local_ranges`.
+    /// Gets a producer id from `target`, with retries, and reads the batch size limits there of the
+    /// topics in `local_ranges`.
     pub(super) async fn open(
         target: &Cluster,
         local_ranges: &OffsetRanges,
@@ -71,7 +74,8 @@ impl CopyProducer {
         })
     }
 
-    /// Appends copies of `records` to their partitions in the target cluster, all partitions at once. Waits for all of them, also after a failure.
+    /// Appends copies of `records` to their partitions in the target cluster, all partitions at
+    /// once. Waits for all of them, also after a failure.
     pub(super) async fn send(
         &mut self,
         records: Vec<ConsumedRecord>,
@@ -103,7 +107,9 @@ impl CopyProducer {
         .collect()
     }
 
-    /// Builds the batches with copies of `records` for one partition, and advances its sequence number. A batch stays within half of the topic's `max.message.bytes`, unless one record is larger.
+    /// Builds the batches with copies of `records` for one partition, and advances its sequence
+    /// number. A batch stays within half of the topic's `max.message.bytes`, unless one record is
+    /// larger.
     fn build_batches(
         &mut self,
         topic_partition: &TopicPartition,
@@ -141,7 +147,8 @@ impl CopyProducer {
         Ok(batches)
     }
 
-    /// Appends the batches to one partition, each after the one before is acknowledged, so that a failure leaves no gap. Retries each for up to [`RETRY_TIMEOUT`].
+    /// Appends the batches to one partition, each after the one before is acknowledged, so that a
+    /// failure leaves no gap. Retries each for up to [`RETRY_TIMEOUT`].
     async fn append(
         &self,
         topic_partition: &TopicPartition,
@@ -177,7 +184,9 @@ fn estimated_size(record: &ConsumedRecord) -> usize {
     len(&record.key) + len(&record.value) + headers + RECORD_OVERHEAD_BYTES
 }
 
-/// Adds a copy of `record` to `batch`, with a header that names its local offset. The copy also gets the original's message id in a header, so that a consumer that deduplicates by id recognizes it at its new offset. A rebuilt tombstone has no original, and gets no id.
+/// Adds a copy of `record` to `batch`, with a header that names its local offset. The copy also
+/// gets the original's message id in a header, so that a consumer that deduplicates by id
+/// recognizes it at its new offset. A rebuilt tombstone has no original, and gets no id.
 fn push_copy(batch: &mut BatchBuilder, record: &ConsumedRecord, offset_map: &OffsetMap) {
     let raw_headers = || {
         record

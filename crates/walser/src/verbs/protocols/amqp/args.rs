@@ -81,7 +81,8 @@ pub(crate) struct SetPolicyArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {
-    /// Declare a durable queue. If a topic with that name exists, the queue consumes from the topic.
+    /// Declare a durable queue. If a topic with that name exists, the queue consumes from the
+    /// topic.
     Declare(DeclareQueueArgs),
     /// Delete the messages that are waiting for a consumer.
     Purge(WithConsent<NameArgs>),
@@ -105,7 +106,8 @@ pub(crate) enum HostVerb {
     Add {
         #[command(flatten)]
         host: HostArgs,
-        /// The type of queues that are declared without a type. Also changes the default of an existing virtual host.
+        /// The type of queues that are declared without a type. Also changes the default of an
+        /// existing virtual host.
         #[arg(long, value_name = "TYPE", value_parser = ["classic", "quorum"])]
         default_queue_type: Option<String>,
     },
@@ -160,8 +162,8 @@ pub(crate) struct NameArgs {
 pub(crate) struct DeclareQueueArgs {
     #[command(flatten)]
     pub(crate) queue: NameArgs,
-    /// An argument, such as x-message-ttl=60000. To pass a number, true or false as a string, put it in double quotes. Can be
-    /// repeated.
+    /// An argument, such as x-message-ttl=60000. To pass a number, true or false as a string, put
+    /// it in double quotes. Can be repeated.
     #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_argument)]
     pub(crate) arguments: Vec<(String, Value)>,
 }
@@ -204,7 +206,8 @@ pub(crate) struct ImportDefinitionsArgs {
     /// The virtual host for entries that do not specify one.
     #[arg(long, value_name = "NAME", default_value = "/")]
     pub(crate) vhost: String,
-    /// Import only virtual hosts, exchanges, queues and bindings, and no users, permissions or policies.
+    /// Import only virtual hosts, exchanges, queues and bindings, and no users, permissions or
+    /// policies.
     #[arg(long)]
     pub(crate) topology_only: bool,
     #[command(flatten)]
@@ -213,7 +216,8 @@ pub(crate) struct ImportDefinitionsArgs {
     pub(crate) connection: ConnectionArgs,
 }
 
-/// Parses an AMQP argument, `NAME=VALUE`. A value that is valid JSON keeps its type, and any other is a string.
+/// Parses an AMQP argument, `NAME=VALUE`. A value that is valid JSON keeps its type, and any other
+/// is a string.
 fn parse_argument(text: &str) -> Result<(String, Value), &'static str> {
     let (name, value) = text
         .split_once('=')

@@ -34,7 +34,8 @@ pub(crate) enum MqttVerb {
     Retained(RetainedArgs),
     /// Show one level of the tree of MQTT topics that have retained messages.
     Tree(TreeArgs),
-    /// Import Mosquitto's users and ACLs, set mqtt.drop.denied, and print the settings for its listeners.
+    /// Import Mosquitto's users and ACLs, set mqtt.drop.denied, and print the settings for its
+    /// listeners.
     Import {
         /// The mosquitto.conf file. The files that it refers to may also be in the same directory.
         file: std::path::PathBuf,

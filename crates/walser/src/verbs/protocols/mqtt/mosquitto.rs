@@ -17,8 +17,9 @@ use crate::verbs::recover::NodeClient;
 struct ConfigDir<'a>(&'a Path);
 
 impl ConfigDir<'_> {
-    /// Finds a file that `mosquitto.conf` names. The files often come from a container or another machine. So this tries each suffix of
-    /// `path` below the directory, longest first, before it tries `path` itself. A path inside the directory is tried first.
+    /// Finds a file that `mosquitto.conf` names. The files often come from a container or another
+    /// machine. So this tries each suffix of `path` below the directory, longest first, before it
+    /// tries `path` itself. A path inside the directory is tried first.
     fn locate(&self, path: &str) -> Result<PathBuf, String> {
         let path = path.trim_matches('"');
         let parts = Vec::from_iter(path.split(['/', '\\']).filter(|part| !part.is_empty()));
@@ -44,7 +45,8 @@ impl Files for ConfigDir<'_> {
             .map_err(|failure| failure.messages.concat())
     }
 
-    /// Lists the `.conf` files of an `include_dir` in `mosquitto.conf`, sorted by name without regard to case.
+    /// Lists the `.conf` files of an `include_dir` in `mosquitto.conf`, sorted by name without
+    /// regard to case.
     fn list(&mut self, directory: &str) -> Result<Vec<String>, String> {
         let entries = self
             .locate(directory)?
@@ -65,7 +67,9 @@ impl Files for ConfigDir<'_> {
     }
 }
 
-/// Imports the users and ACLs of a Mosquitto configuration, and prints the flags that give a node the same listeners. A dry run on the broker comes first, to show what would be left out. Also sets `mqtt.drop.denied`, so that denied messages are dropped silently.
+/// Imports the users and ACLs of a Mosquitto configuration, and prints the flags that give a node
+/// the same listeners. A dry run on the broker comes first, to show what would be left out. Also
+/// sets `mqtt.drop.denied`, so that denied messages are dropped silently.
 pub(super) async fn import(
     file: &Path,
     consent: &ImportConsent,
@@ -142,7 +146,8 @@ pub(super) async fn import(
     )?)
 }
 
-/// Raises `max.message.bytes` to `bytes` on the existing Kafka topics that MQTT topics map to. Topics that are created later follow `mqtt.max.packet.bytes` by themselves.
+/// Raises `max.message.bytes` to `bytes` on the existing Kafka topics that MQTT topics map to.
+/// Topics that are created later follow `mqtt.max.packet.bytes` by themselves.
 async fn raise_message_size_limits(connection: &ConnectionArgs, bytes: u32) -> Result<(), Failure> {
     const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
     let cluster = crate::verbs::connect(connection).await?;

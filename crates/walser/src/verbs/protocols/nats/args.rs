@@ -36,7 +36,8 @@ pub(crate) enum ServiceVerb {
     },
     /// Send a request, and print its reply.
     Call(CallArgs),
-    /// Delete a service declaration. Its topic, and the states and reminders of its actors, are kept.
+    /// Delete a service declaration. Its topic, and the states and reminders of its actors, are
+    /// kept.
     Delete {
         /// The pattern of the service.
         pattern: String,
@@ -77,7 +78,8 @@ pub(crate) enum NatsVerb {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("kind").required(true).args(["keyed", "serial", "per_session", "every", "topic"]))]
 pub(crate) struct DeclareArgs {
-    /// The subjects, such as 'cart.*' or 'bids.>'. Quote the pattern, or the shell interprets the wildcards.
+    /// The subjects, such as 'cart.*' or 'bids.>'. Quote the pattern, or the shell interprets the
+    /// wildcards.
     pub(crate) pattern: String,
     /// One actor for each subject token that matches the pattern's first *.
     #[arg(long)]
@@ -88,7 +90,8 @@ pub(crate) struct DeclareArgs {
     /// One actor for each connection that calls.
     #[arg(long)]
     pub(crate) per_session: bool,
-    /// At this interval, such as 1s, call a worker for each subject that has subscribers, and push the result to the subscribers.
+    /// At this interval, such as 1s, call a worker for each subject that has subscribers, and push
+    /// the result to the subscribers.
     #[arg(long, value_name = "DURATION", value_parser = parse_positive_duration)]
     pub(crate) every: Option<Duration>,
     /// Store the messages in this topic, and deliver them to subscribers from the topic.

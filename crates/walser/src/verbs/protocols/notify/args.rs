@@ -26,7 +26,8 @@ pub(crate) enum NotifyVerb {
     },
     /// Revoke the tokens of all users of an application.
     EndTokens(AppArgs),
-    /// Record consents that a user has given or refused elsewhere. The history lists you as the importer.
+    /// Record consents that a user has given or refused elsewhere. The history lists you as the
+    /// importer.
     #[command(group = ArgGroup::new("answers").required(true).multiple(true))]
     Import {
         #[command(flatten)]
@@ -93,8 +94,8 @@ pub(crate) enum NotifyVerb {
     Messages {
         #[command(flatten)]
         of: AppArgs,
-        /// Only messages in this state: waiting, sent, cancelled, expired or dropped. 'failed' and 'retrying' select messages by
-        /// the state of their deliveries.
+        /// Only messages in this state: waiting, sent, cancelled, expired or dropped. 'failed' and
+        /// 'retrying' select messages by the state of their deliveries.
         #[arg(long, value_parser = parse_state)]
         state: Option<Filter>,
         /// List at most this many entries.
@@ -244,7 +245,8 @@ pub(crate) struct MessageArgs {
     /// The path or URL that opens when the user taps the notification.
     #[arg(long)]
     pub(crate) page: Option<String>,
-    /// Use this channel instead of the template's channels. 'inbox' delivers to the inbox only. Can be repeated.
+    /// Use this channel instead of the template's channels. 'inbox' delivers to the inbox only. Can
+    /// be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) channel: Vec<String>,
     /// An idempotency key that makes the command safe to retry.

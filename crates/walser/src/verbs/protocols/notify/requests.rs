@@ -50,7 +50,8 @@ pub(super) async fn send_change(
     )?)
 }
 
-/// Fetches pages and prints up to `max` items, as JSON or as `format_table` formats them. `build_request` builds the request for a page from its cursor.
+/// Fetches pages and prints up to `max` items, as JSON or as `format_table` formats them.
+/// `build_request` builds the request for a page from its cursor.
 pub(super) async fn print_paged<T: DeserializeOwned + Serialize>(
     connection: &ConnectionArgs,
     max: usize,
@@ -101,7 +102,8 @@ pub(super) fn time_json(ms: i64) -> Value {
     )
 }
 
-/// Converts `FIELD=VALUE` pairs to the values for the fields of a notification template. Fails if a field occurs twice.
+/// Converts `FIELD=VALUE` pairs to the values for the fields of a notification template. Fails if a
+/// field occurs twice.
 pub(super) fn template_values(values: &[(String, String)]) -> Result<Data, Failure> {
     let mut fields = Data::new();
     for (name, value) in values {
@@ -117,7 +119,8 @@ pub(super) fn template_values(values: &[(String, String)]) -> Result<Data, Failu
     Ok(fields)
 }
 
-/// Formats notifications as a table. The last column has the state of the delivery on each channel, with the result of its last attempt.
+/// Formats notifications as a table. The last column has the state of the delivery on each channel,
+/// with the result of its last attempt.
 pub(super) fn messages_table(messages: &[Message]) -> String {
     let mut rows = Rows::new(&[
         "id",

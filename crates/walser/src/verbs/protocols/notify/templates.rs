@@ -17,7 +17,8 @@ use crate::output::{self, Rows};
 /// Far above the largest definition.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Runs a `walser notify template` subcommand, which stores, shows, previews or deletes the templates of notifications.
+/// Runs a `walser notify template` subcommand, which stores, shows, previews or deletes the
+/// templates of notifications.
 pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     match verb {
         TemplateVerb::Put {
@@ -104,7 +105,8 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     }
 }
 
-/// Reads the definition of a notification template from a JSON file, or from standard input for `-`. Accepts a byte order mark.
+/// Reads the definition of a notification template from a JSON file, or from standard input for
+/// `-`. Accepts a byte order mark.
 fn read_definition(file: &Path) -> Result<Box<Definition>, Failure> {
     let usage_error = |cause: &dyn std::fmt::Display| {
         Failure::usage(output::escape_control_chars(&format!(

@@ -11,7 +11,8 @@ use super::requests::{
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
-/// Runs a `walser notify user` subcommand, which lists, shows, updates or erases the recipients of notifications.
+/// Runs a `walser notify user` subcommand, which lists, shows, updates or erases the recipients of
+/// notifications.
 pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
     match verb {
         RecipientVerb::List {
@@ -98,7 +99,9 @@ fn recipients_table(users: &[Summary]) -> String {
     rows.to_table()
 }
 
-/// Formats what is stored about a recipient of notifications: contact details, remembered answers, consents, the history of those consents, and messages. A consent's credits are the messages that it still allows.
+/// Formats what is stored about a recipient of notifications: contact details, remembered answers,
+/// consents, the history of those consents, and messages. A consent's credits are the messages that
+/// it still allows.
 fn format_recipient(user: &Export) -> String {
     let mut facts = vec![format!(
         "notices {}",

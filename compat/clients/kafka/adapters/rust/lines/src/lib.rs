@@ -1,6 +1,8 @@
-//! The Rust side of the protocol in `../../bridge.py`: reads calls as lines of JSON, writes answers and events.
+//! The Rust side of the protocol in `../../bridge.py`: reads calls as lines of JSON, writes answers
+//! and events.
 //!
-//! Owns: standard input and output, a thread for each call, the encoding of records. Does not: know any client.
+//! Owns: standard input and output, a thread for each call, the encoding of records. Does not: know
+//! any client.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
@@ -141,7 +143,8 @@ pub fn read_record<'a>(
     json!({"topic": topic, "p": partition, "o": offset, "t": timestamp, "k": text(key), "v": text(value), "h": headers})
 }
 
-/// Writes a line of output. It does not panic if the reader is gone, because the input ends then too.
+/// Writes a line of output. It does not panic if the reader is gone, because the input ends then
+/// too.
 pub fn say(line: &Value) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -179,7 +182,8 @@ pub fn bootstrap() -> String {
     std::env::args().next_back().unwrap_or_default()
 }
 
-/// Answers calls until the input ends; each in a thread of its own, so that one that waits holds up none.
+/// Answers calls until the input ends; each in a thread of its own, so that one that waits holds up
+/// none.
 pub fn serve(answer: impl Fn(&str, &Call) -> Answer + Send + Sync + 'static) {
     let answer = Arc::new(answer);
     for line in std::io::stdin().lock().lines() {

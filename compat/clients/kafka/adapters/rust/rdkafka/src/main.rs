@@ -1,7 +1,7 @@
 //! The rdkafka crate (librdkafka from Rust) behind the bridge.
 //!
-//! Owns: calls about topics, groups and offsets. Does not: produce (`write.rs`, `pump.rs`, `transact.rs`) or
-//! consume (`read.rs`).
+//! Owns: calls about topics, groups and offsets. Does not: produce (`write.rs`, `pump.rs`,
+//! `transact.rs`) or consume (`read.rs`).
 
 mod pump;
 mod read;
@@ -216,7 +216,8 @@ impl Helper {
         Ok(json!([described.state(), described.members().len()]))
     }
 
-    /// The crate cannot list the offsets of a group, so a consumer outside the group asks for all partitions.
+    /// The crate cannot list the offsets of a group, so a consumer outside the group asks for all
+    /// partitions.
     fn group_offsets(&self, call: &Call) -> Answer {
         let consumer: BaseConsumer =
             config().set("group.id", call.text("group")?).create().map_err(failed)?;

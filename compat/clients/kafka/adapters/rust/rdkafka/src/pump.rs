@@ -1,6 +1,8 @@
-//! Pumps: idempotent producers that keep writing during restarts, and do not wait for acknowledgements.
+//! Pumps: idempotent producers that keep writing during restarts, and do not wait for
+//! acknowledgements.
 //!
-//! One thread gives records to the client, and another one takes their acknowledgements in the same order.
+//! One thread gives records to the client, and another one takes their acknowledgements in the same
+//! order.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

@@ -1,7 +1,7 @@
 //! Consumers: by assignment, and members of groups.
 //!
-//! Each member has a thread that polls. It reports records before the next poll can commit them, and its partitions
-//! after each rebalance.
+//! Each member has a thread that polls. It reports records before the next poll can commit them,
+//! and its partitions after each rebalance.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -23,7 +23,8 @@ use crate::{CALL, config, failed};
 /// How long one poll waits.
 const POLL: Duration = Duration::from_millis(100);
 
-/// librdkafka's error for a seek in a partition that it does not read yet. The crate keeps only the text.
+/// librdkafka's error for a seek in a partition that it does not read yet. The crate keeps only the
+/// text.
 const NOT_YET_READ: &str = "Local: Erroneous state";
 
 /// A consumer that reads by assignment.

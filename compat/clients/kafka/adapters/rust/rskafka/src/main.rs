@@ -1,7 +1,8 @@
 //! The rskafka crate behind the bridge.
 //!
-//! rskafka speaks to partitions: no groups, no idempotence, headers in a map. A member here is a reader of
-//! partition 0 that belongs to no group; it serves the flow that lives through a restart of the broker.
+//! rskafka speaks to partitions: no groups, no idempotence, headers in a map. A member here is a
+//! reader of partition 0 that belongs to no group; it serves the flow that lives through a restart
+//! of the broker.
 
 mod login;
 
@@ -211,7 +212,8 @@ impl Helper {
         self.client.partition_client(topic, 0, unknown).await.map_err(failed)
     }
 
-    /// A partition that was created a moment ago: Kafka may need another moment, and the crate waits if told so.
+    /// A partition that was created a moment ago: Kafka may need another moment, and the crate
+    /// waits if told so.
     async fn partition(&self, call: &Call) -> Result<PartitionClient, Failure> {
         self.of_topic(call.text("topic")?, UnknownTopicHandling::Retry).await
     }

@@ -1,8 +1,9 @@
-//! Random members in all protocols, with lost replies, crashes, changing topics, and failovers that cut a
-//! write short.
+//! Random members in all protocols, with lost replies, crashes, changing topics, and failovers that
+//! cut a write short.
 //!
-//! After each step no two members work on the same unit, and each replay equals the state. When the faults
-//! end, the group becomes stable and every unit has a member. `MANAGED_SEEDS=10000` runs more seeds.
+//! After each step no two members work on the same unit, and each replay equals the state. When the
+//! faults end, the group becomes stable and every unit has a member. `MANAGED_SEEDS=10000` runs
+//! more seeds.
 
 use super::text::{from_assignment, heartbeat, owning, parse_units};
 use super::{Driver, topic_id, topic_name};
@@ -142,7 +143,8 @@ impl World {
             _ => (client.told, client.working) = Default::default(),
         }
 
-        // A deleted partition returns under the same topic id here, which it never does in a real cluster.
+        // A deleted partition returns under the same topic id here, which it never does in a real
+        // cluster.
         let size =
             |unit: &AssignmentUnit| driver.cluster.sizes.get(&topic_name(unit.source.topic()?));
         for units in [&mut client.told, &mut client.working] {

@@ -1,9 +1,9 @@
 //! Managed groups in the scenarios.
 //!
-//! `consumer`, `share` and `streams` send a heartbeat, which joins unless it has an `epoch`. Units are
-//! written as `t:0,1+u:0`, and standby tasks as `~0:1`. In a topology, `+` separates the subtopologies.
-//! Each lists its source topics, `<` and `>` before repartition topics that it reads and writes, `$` before
-//! changelogs, and `join` if it joins its inputs.
+//! `consumer`, `share` and `streams` send a heartbeat, which joins unless it has an `epoch`. Units
+//! are written as `t:0,1+u:0`, and standby tasks as `~0:1`. In a topology, `+` separates the
+//! subtopologies. Each lists its source topics, `<` and `>` before repartition topics that it reads
+//! and writes, `$` before changelogs, and `join` if it joins its inputs.
 
 use super::{TestCluster, topic_id, topic_name};
 use crate::managed::kind::GroupType;

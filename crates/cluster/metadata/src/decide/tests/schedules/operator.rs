@@ -1,4 +1,5 @@
-//! The steps of an upgraded cluster: lost folders, power cuts, unclean elections, and what compaction may remove.
+//! The steps of an upgraded cluster: lost folders, power cuts, unclean elections, and what
+//! compaction may remove.
 
 use super::*;
 use crate::{DataLossReport, ForcedLeader, PartitionAtEpoch};
@@ -20,7 +21,8 @@ impl World {
         self.sent.push(operation);
     }
 
-    /// The node's last process did not stop in order. Its folder may be a snapshot that was rolled back.
+    /// The node's last process did not stop in order. Its folder may be a snapshot that was rolled
+    /// back.
     pub(super) fn report_crash(&mut self, node: NodeId) {
         let previous = self.image.broker(node).map(|broker| broker.epoch);
         let loss = DataLossReport::Crash {
@@ -43,7 +45,8 @@ impl World {
         }
     }
 
-    /// A replica that has crashed leads only after a comparison, or after it has followed another leader.
+    /// A replica that has crashed leads only after a comparison, or after it has followed another
+    /// leader.
     pub(super) fn check_crashed(&mut self, operation: &Operation) {
         self.crashed.retain(|&((topic, number), node)| {
             let now = self.image.topic_by_id(topic).and_then(|it| it.partition(number));

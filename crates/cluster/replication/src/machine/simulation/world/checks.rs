@@ -4,7 +4,9 @@ use super::{Node, World, node_index};
 use crate::machine::is_committed;
 
 impl World {
-    /// Checks the invariants that the last event at `node` may have broken, including that every electable replica has stored all committed records. Also adds the event to the hash of the schedule.
+    /// Checks the invariants that the last event at `node` may have broken, including that every
+    /// electable replica has stored all committed records. Also adds the event to the hash of the
+    /// schedule.
     pub(super) fn check(&mut self, node: usize) -> Result<(), String> {
         self.summary.hash = self
             .summary
@@ -35,7 +37,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a new process starts with at least the high watermark that its predecessor checkpointed.
+    /// Checks that a new process starts with at least the high watermark that its predecessor
+    /// checkpointed.
     pub(super) fn check_restored_checkpoint(&self, node: usize) -> Result<(), String> {
         let Node {
             replica,
@@ -51,7 +54,8 @@ impl World {
         }
     }
 
-    /// Checks that the records below the node's high watermark are the ones that any node has ever shown there, and that enough nodes have stored each newly committed one.
+    /// Checks that the records below the node's high watermark are the ones that any node has ever
+    /// shown there, and that enough nodes have stored each newly committed one.
     fn check_high_watermark(&mut self, node: usize) -> Result<(), String> {
         let Node {
             is_up: true,
@@ -105,7 +109,8 @@ impl World {
         Ok(())
     }
 
-    /// Acknowledges the node's pending records that are committed, and checks that each is really the committed record at its offset.
+    /// Acknowledges the node's pending records that are committed, and checks that each is really
+    /// the committed record at its offset.
     fn check_acks(&mut self, node: usize) -> Result<(), String> {
         let World {
             nodes,
@@ -150,7 +155,8 @@ impl World {
         })
     }
 
-    /// Checks that all replicas are in sync and equal, and that at least three more records than `acknowledged` were acknowledged.
+    /// Checks that all replicas are in sync and equal, and that at least three more records than
+    /// `acknowledged` were acknowledged.
     pub(super) fn check_recovered(&self, acknowledged: u64) -> Result<(), String> {
         let in_sync = &self.controller.latest().image.isr;
         if in_sync.len() != self.nodes.len() {

@@ -88,7 +88,8 @@ impl World {
         Ok(())
     }
 
-    /// Removes tombstones as far as the metadata allows. A leader then reports its high watermark to the controller, as the new limit for that.
+    /// Removes tombstones as far as the metadata allows. A leader then reports its high watermark
+    /// to the controller, as the new limit for that.
     pub(super) fn compact(&mut self, node: usize) {
         let image = &self.controller.latest().image;
         let newest = self.controller.versions.len() - 1;

@@ -1,7 +1,8 @@
 //! The prefetch that all consumers of a channel share. The channel alone decides who uses it.
 //!
-//! Every subscription may ask for all that is free, because the channel cannot know which queue has messages. One whose messages
-//! then find the prefetch used up gives them back at once, and waits for a *turn*. In its turn, no other subscription asks for any.
+//! Every subscription may ask for all that is free, because the channel cannot know which queue has
+//! messages. One whose messages then find the prefetch used up gives them back at once, and waits
+//! for a *turn*. In its turn, no other subscription asks for any.
 
 use super::ChannelState;
 use crate::session::receiver::events::SubscriptionId;
@@ -14,7 +15,8 @@ impl ChannelState {
         self.wake_partitions();
     }
 
-    /// Returns how much of the channel's shared prefetch a subscription may ask for. While some wait for it, only the first of them may. `None` if the channel has no such limit.
+    /// Returns how much of the channel's shared prefetch a subscription may ask for. While some
+    /// wait for it, only the first of them may. `None` if the channel has no such limit.
     pub fn shared_prefetch_for(&self, id: SubscriptionId) -> Option<u32> {
         let used = u32::try_from(self.unsettled.prefetch_used()).unwrap_or(u32::MAX);
         let may_request = self
@@ -33,7 +35,8 @@ impl ChannelState {
         self.shared_prefetch > 0 && self.unsettled.prefetch_used() >= self.shared_prefetch as usize
     }
 
-    /// Wakes all partition tasks if the shared prefetch has been used up, or has become available again.
+    /// Wakes all partition tasks if the shared prefetch has been used up, or has become available
+    /// again.
     pub(super) fn notify_if_prefetch_changed(&mut self) {
         let is_full = self.is_prefetch_full();
         if is_full != self.was_prefetch_full {
@@ -42,7 +45,9 @@ impl ChannelState {
         }
     }
 
-    /// Pauses a subscription because the channel's shared prefetch is used up, and puts it last among those that wait. Its buffered messages go back to their queue, where other channels can take them.
+    /// Pauses a subscription because the channel's shared prefetch is used up, and puts it last
+    /// among those that wait. Its buffered messages go back to their queue, where other channels
+    /// can take them.
     pub(super) fn wait_for_shared_prefetch(&mut self, id: SubscriptionId) {
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
             subscription.set_flow_state(FlowState::Paused);
@@ -51,7 +56,8 @@ impl ChannelState {
         }
     }
 
-    /// Gives the channel's shared prefetch to the first waiting subscription once some is free. Moves on to the next one when that subscription has delivered what it has got.
+    /// Gives the channel's shared prefetch to the first waiting subscription once some is free.
+    /// Moves on to the next one when that subscription has delivered what it has got.
     pub(super) fn advance_prefetch_waiters(&mut self) {
         let is_full = self.is_prefetch_full();
         while let Some(id) = self.prefetch_waiters.front() {
@@ -75,7 +81,8 @@ impl ChannelState {
         }
     }
 
-    /// Removes the first subscription that waits for the channel's shared prefetch, so that it competes with the others again.
+    /// Removes the first subscription that waits for the channel's shared prefetch, so that it
+    /// competes with the others again.
     pub(super) fn pop_prefetch_waiter(&mut self) {
         let Some(id) = self.prefetch_waiters.pop_front() else {
             return;

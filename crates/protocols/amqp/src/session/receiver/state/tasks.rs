@@ -1,4 +1,5 @@
-//! What the tasks of subscriptions do to the channel's state: they attach to partitions, bring messages, and end.
+//! What the tasks of subscriptions do to the channel's state: they attach to partitions, bring
+//! messages, and end.
 
 use gateway::{Error, Kind};
 
@@ -23,7 +24,9 @@ impl ChannelState {
         self.subscriptions.get_mut(&id)
     }
 
-    /// Resets a partition's state before a new consumer attaches to its dispatcher. Returns the consumer's options, and the delivered ranges that it claims: those that the client holds, and those whose settlement is not confirmed. `None` if the subscription is gone.
+    /// Resets a partition's state before a new consumer attaches to its dispatcher. Returns the
+    /// consumer's options, and the delivered ranges that it claims: those that the client holds,
+    /// and those whose settlement is not confirmed. `None` if the subscription is gone.
     pub fn prepare_attach(
         &mut self,
         subscribed: SubscribedPartition,
@@ -47,7 +50,8 @@ impl ChannelState {
         let old_state = std::mem::take(&mut subscription.partitions[partition]);
         let mut settlements = Vec::from_iter(old_state.unconfirmed_settlements().cloned());
         if subscription.reads_stream() {
-            // A stream queue needs only the position. An old `Release` settlement would rewind the new consumer.
+            // A stream queue needs only the position. An old `Release` settlement would rewind the
+            // new consumer.
             settlements.clear();
         }
 
@@ -89,7 +93,8 @@ impl ChannelState {
         self.wake_channel(subscribed.subscription);
     }
 
-    /// Puts the messages from a partition's dispatcher into the subscription's buffer. A stopped or paused subscription gives them back at once.
+    /// Puts the messages from a partition's dispatcher into the subscription's buffer. A stopped or
+    /// paused subscription gives them back at once.
     pub fn buffer_messages(
         &mut self,
         subscribed: SubscribedPartition,
@@ -125,7 +130,9 @@ impl ChannelState {
         self.wake_channel(id);
     }
 
-    /// Applies a dispatcher's response to a consumer's update. It has sent `sent_count` deliveries in all, and has `ready_count` messages waiting. After a cancellation or a completed drain, that many deliveries are all that will come.
+    /// Applies a dispatcher's response to a consumer's update. It has sent `sent_count` deliveries
+    /// in all, and has `ready_count` messages waiting. After a cancellation or a completed drain,
+    /// that many deliveries are all that will come.
     pub fn on_update_confirmed(
         &mut self,
         subscribed: SubscribedPartition,
@@ -153,7 +160,8 @@ impl ChannelState {
         self.wake_channel(subscribed.subscription);
     }
 
-    /// Stops a subscription that cannot go on, and tells the channel. Its consumers stay attached until the client has settled their messages.
+    /// Stops a subscription that cannot go on, and tells the channel. Its consumers stay attached
+    /// until the client has settled their messages.
     pub fn fail_subscription(&mut self, id: SubscriptionId, error: Error) {
         let Some(subscription) = self.subscriptions.get(&id) else {
             return;
@@ -171,8 +179,8 @@ impl ChannelState {
         self.wake_channel(id);
     }
 
-    /// Fails a subscription that has lost a dispatcher for good. Unless the queue is deleted, a message whose settlement is not
-    /// stored will come again.
+    /// Fails a subscription that has lost a dispatcher for good. Unless the queue is deleted, a
+    /// message whose settlement is not stored will come again.
     pub fn on_dispatcher_lost(&mut self, subscribed: SubscribedPartition, error: Error) {
         let id = subscribed.subscription;
         if let Some(subscription) = self.subscriptions.get(&id)

@@ -323,7 +323,8 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
     assert_eq!(state.unsettled_tags(active.subscription), [2]);
 }
 
-/// A channel whose shared prefetch is used up, and a consumer on it that needs no acknowledgements and has a backlog.
+/// A channel whose shared prefetch is used up, and a consumer on it that needs no acknowledgements
+/// and has a backlog.
 fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
     let (mut state, one) = subscribed(FlowControl::Prefetch(0));
     state.set_shared_prefetch(1);
@@ -373,7 +374,8 @@ fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
     assert!(update(&mut state, no_ack).unwrap().send_limit > 10);
 }
 
-/// Answers the updates of a subscription as the dispatcher of an endless queue does. Returns how many messages have come back.
+/// Answers the updates of a subscription as the dispatcher of an endless queue does. Returns how
+/// many messages have come back.
 fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64) -> i64 {
     let Some(update) = update(state, place) else {
         return 0;

@@ -1,5 +1,6 @@
-//! Deliveries that need no acknowledgement. Each is done once the socket has its last byte, and goes back if the
-//! connection is cut before that. Its subscription stays until then, even if it is stopped.
+//! Deliveries that need no acknowledgement. Each is done once the socket has its last byte, and
+//! goes back if the connection is cut before that. Its subscription stays until then, even if it is
+//! stopped.
 
 use listeners::SendProgress;
 
@@ -27,7 +28,8 @@ impl ChannelState {
         !self.unsent.is_empty()
     }
 
-    /// Records where the last delivery ends in the connection's output. Calls `end_position` only if the delivery needs no acknowledgement.
+    /// Records where the last delivery ends in the connection's output. Calls `end_position` only
+    /// if the delivery needs no acknowledgement.
     pub(crate) fn mark_delivery_written(&mut self, end_position: impl FnOnce() -> u64) {
         if let Some(last) = self
             .unsent
@@ -38,7 +40,8 @@ impl ChannelState {
         }
     }
 
-    /// Settles the no-ack deliveries whose last byte the socket has taken. If the connection is cut, all others go back to their queues.
+    /// Settles the no-ack deliveries whose last byte the socket has taken. If the connection is
+    /// cut, all others go back to their queues.
     pub(crate) fn settle_sent_deliveries(&mut self, send_progress: SendProgress) {
         while let Some(UnsentDelivery {
             deliveries,

@@ -1,6 +1,7 @@
 //! The deliveries of a channel that its client has not settled, by their tags.
 //!
-//! Deliveries with consecutive tags and offsets share an entry, so a consumer that holds a whole queue takes little memory.
+//! Deliveries with consecutive tags and offsets share an entry, so a consumer that holds a whole
+//! queue takes little memory.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,7 +26,8 @@ pub(super) struct DeliveryRun {
 
 #[derive(Default)]
 pub(super) struct UnsettledDeliveries {
-    /// By the last tag. An entry has one tag for each of its offsets, and the time of its last delivery.
+    /// By the last tag. An entry has one tag for each of its offsets, and the time of its last
+    /// delivery.
     entries: BTreeMap<u64, DeliveryRun>,
     len: usize,
     basic_get_count: usize,
@@ -43,7 +45,8 @@ impl DeliveryRun {
         last_tag + 1 - u64::from(self.len())..=last_tag
     }
 
-    /// Keeps the deliveries before `tag`, and returns the others. `last_tag` is the run's last delivery tag.
+    /// Keeps the deliveries before `tag`, and returns the others. `last_tag` is the run's last
+    /// delivery tag.
     fn split_off(&mut self, last_tag: u64, tag: u64) -> DeliveryRun {
         let mut rest = self.clone();
         self.range.offsets.end -= (last_tag + 1 - tag).cast_signed();
@@ -57,7 +60,8 @@ impl UnsettledDeliveries {
         self.len
     }
 
-    /// How many deliveries went to consumers, not to `basic.get`. Only those count against a prefetch.
+    /// How many deliveries went to consumers, not to `basic.get`. Only those count against a
+    /// prefetch.
     pub(super) fn prefetch_used(&self) -> usize {
         self.len - self.basic_get_count
     }
@@ -80,7 +84,8 @@ impl UnsettledDeliveries {
         run.tags(*last_tag).contains(&tag).then_some(run)
     }
 
-    /// Adds one delivery, whose tag is the highest so far. To save memory, it joins the newest entry if its tag and offset follow directly, and that entry is recent.
+    /// Adds one delivery, whose tag is the highest so far. To save memory, it joins the newest
+    /// entry if its tag and offset follow directly, and that entry is recent.
     pub(super) fn push(&mut self, tag: u64, mut delivery: DeliveryRun) {
         self.len += 1;
         self.basic_get_count += usize::from(delivery.is_basic_get);
@@ -98,7 +103,8 @@ impl UnsettledDeliveries {
         self.entries.insert(tag, delivery);
     }
 
-    /// Removes and returns the deliveries with these tags that `is_selected` accepts. Entries that reach beyond the tags are split first.
+    /// Removes and returns the deliveries with these tags that `is_selected` accepts. Entries that
+    /// reach beyond the tags are split first.
     pub(super) fn extract(
         &mut self,
         tags: RangeInclusive<u64>,
