@@ -82,9 +82,9 @@ pub(crate) fn excerpt(text: &str) -> String {
     let mut out = String::new();
     for char in chars.by_ref().take(QUOTED_CHARS_MAX) {
         if char.is_control() {
-            out.extend(char.escape_default())
+            out.extend(char.escape_default());
         } else {
-            out.push(char)
+            out.push(char);
         }
     }
     if chars.next().is_some() {

@@ -31,7 +31,7 @@ impl KeyIndexer {
         let stop = self.stop.clone();
         let replicas = Arc::downgrade(replicas);
         match supervisor.spawn_thread("key-index".to_owned(), move || {
-            run_indexer_thread(&stop, &replicas)
+            run_indexer_thread(&stop, &replicas);
         }) {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => tracing::error!(%error, "keys are not indexed; restart the broker"),

@@ -110,7 +110,7 @@ impl NewProducerLimiter {
         let Ok(log) = partition.log() else { return };
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
         self.update_counts(broker, expiration, |counts, now, _| {
-            counts.add(user, now, expiration)
+            counts.add(user, now, expiration);
         });
     }
 

@@ -162,7 +162,7 @@ fn append_to_response<R: 'static, E: Clone + Send + Sync + 'static>(
         return Ok(None);
     }
     filter_response(Ok(None), move |_, response| {
-        list(response).extend_from_slice(&entries)
+        list(response).extend_from_slice(&entries);
     })
 }
 

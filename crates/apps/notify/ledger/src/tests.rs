@@ -358,7 +358,7 @@ fn consent_is_checked_again_when_a_message_falls_due() {
                         banned: Some(true),
                         ..Definition::default()
                     },
-                )
+                );
             },
             UnsentReason::Banned,
         ),

@@ -314,9 +314,9 @@ impl Disk for SimDisk {
             let change_count = file_change_counts.get(inode).copied().unwrap_or(0);
             // As on Linux, data whose write-back has failed never becomes durable.
             if fails {
-                content.forget_unsynced(change_count)
+                content.forget_unsynced(change_count);
             } else {
-                content.sync(change_count)
+                content.sync(change_count);
             }
         }
 

@@ -33,9 +33,9 @@ fn files(disk: &dyn env::Disk, path: &Path) -> Vec<PathBuf> {
     for entry in disk.read_dir(path).unwrap_or_default() {
         let path = path.join(&entry.name);
         if entry.is_dir {
-            found.extend(files(disk, &path))
+            found.extend(files(disk, &path));
         } else {
-            found.push(path)
+            found.push(path);
         }
     }
     found

@@ -228,7 +228,7 @@ impl Contact {
                     leader,
                     since_ms: now,
                     is_confirmed: false,
-                })
+                });
             }
         }
     }

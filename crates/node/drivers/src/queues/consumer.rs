@@ -149,7 +149,7 @@ impl QueueConsumer {
         let slots = std::mem::take(&mut *self.slots.lock());
         for queue in slots.into_values().filter_map(|slot| slot.queue) {
             queue.update_machine(&config, |machine| {
-                machine.release_all(&self.name, now, &config)
+                machine.release_all(&self.name, now, &config);
             });
             queue.remove_consumer(&self.wakeup);
         }

@@ -302,9 +302,9 @@ impl Transactions {
             let (partitions, is_written) = result.unwrap_or_default();
             for (partition, is_written) in partitions.into_iter().zip(is_written) {
                 if is_written {
-                    written.push(partition)
+                    written.push(partition);
                 } else {
-                    pending.push(partition)
+                    pending.push(partition);
                 }
             }
         }

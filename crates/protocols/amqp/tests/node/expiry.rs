@@ -267,7 +267,7 @@ fn a_rejected_message_that_a_restart_has_made_ready_keeps_its_queue() {
 
     sim.disk.crash(CrashLoss::Everything);
     live(&sim, async |bench| {
-        assert_stays_until_purged(&sim, &bench).await
+        assert_stays_until_purged(&sim, &bench).await;
     });
 }
 
@@ -287,7 +287,7 @@ fn a_message_of_a_deleted_policy_keeps_its_queue_after_a_restart() {
 
     sim.disk.crash(CrashLoss::Everything);
     live(&sim, async |bench| {
-        assert_stays_until_purged(&sim, &bench).await
+        assert_stays_until_purged(&sim, &bench).await;
     });
 }
 

@@ -109,7 +109,7 @@ impl TimeoutMonitor {
                 *progress = Some(Progress {
                     since: now(),
                     bytes: 0,
-                })
+                });
             }
             Some(_) if !waits => *progress = None,
             Some(_) | None => {}

@@ -93,7 +93,7 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     };
     let large = "x".repeat(500);
     let (answer, ()) = tokio::join!(member.send(&patient), async {
-        bench.produce(&[&[&large]]).await
+        bench.produce(&[&[&large]]).await;
     });
     assert_eq!(ranges(&answer.responses[0].partitions[0]), [(1, 2, 1)]);
 }

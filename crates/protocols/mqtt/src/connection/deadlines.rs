@@ -68,9 +68,9 @@ impl Connection {
         if clear_if_expired(&mut self.deadlines.stall) {
             self.deadlines.is_stalled = is_delivery_blocked;
             if is_delivery_blocked {
-                self.session.stall()
+                self.session.stall();
             } else {
-                self.session.release_buffers()
+                self.session.release_buffers();
             }
         }
         self.check_read_timeouts(is_reading_paused);

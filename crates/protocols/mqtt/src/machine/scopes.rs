@@ -50,7 +50,7 @@ impl Scopes {
             });
             let filter = Vec::from_iter(levels).join("/");
             by_filter.update(&filter, |patterns| {
-                patterns.get_or_insert_default().push(pattern.clone())
+                patterns.get_or_insert_default().push(pattern.clone());
             });
         }
         Scopes {

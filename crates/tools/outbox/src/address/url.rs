@@ -154,7 +154,7 @@ fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String
                 "true" => {
                     _ = settings
                         .entry("sslmode")
-                        .or_insert("verify-full".to_owned())
+                        .or_insert("verify-full".to_owned());
                 }
                 _ => _ = settings.entry("sslmode").or_insert(value),
             },

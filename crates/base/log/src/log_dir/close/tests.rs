@@ -216,7 +216,7 @@ const CLOSES: [(usize, Close); 4] = [
     (INDIVIDUAL_SYNCS_MAX + 1, LogDir::close_idle_logs),
     (1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
     (INDIVIDUAL_SYNCS_MAX + 1, |dir| {
-        dir.close_and_unload(dir.open_logs_with_keys())
+        dir.close_and_unload(dir.open_logs_with_keys());
     }),
 ];
 

@@ -81,7 +81,7 @@ fn only_a_minority_that_is_much_slower_is_demoted() {
 #[test]
 fn a_demotion_ends_at_once_when_the_node_is_needed() {
     let changes = verdicts(cluster(&[50, 2, 2]), |all, second| {
-        all.reports[1].is_serving = second < 9
+        all.reports[1].is_serving = second < 9;
     });
     assert_eq!(changes, [(2, 1), (9, 1)]);
 }

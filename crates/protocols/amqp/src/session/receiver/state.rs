@@ -410,7 +410,7 @@ impl ChannelState {
 
         let count = |event| {
             self.traffic
-                .count_for_queue(subscription.queue.as_deref(), event, 1)
+                .count_for_queue(subscription.queue.as_deref(), event, 1);
         };
         if !is_basic_get {
             let needs_ack = subscription.needs_acks();

@@ -20,7 +20,7 @@ fn a_user_has_a_share_of_the_actors_until_they_end() {
     let take = |stage: &mut Stage, user| {
         stage.caller.0 = user;
         fill(stage, |stage, number| {
-            stage.call(&format!("a.{user}{number}"), "p")
+            stage.call(&format!("a.{user}{number}"), "p");
         })
     };
     assert_eq!(

@@ -125,7 +125,7 @@ pub(crate) fn buffer_commit(call: &Call) -> Result<()> {
     call.agent.authorize_pull(&group, &topic_partition.0)?;
     call.client
         .with_cursor(&call.agent, &group, &topic_partition, |cursor| {
-            cursor.commit(offset)
+            cursor.commit(offset);
         })
 }
 
