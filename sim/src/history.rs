@@ -171,6 +171,11 @@ pub(crate) fn is_data_loss(line: &str) -> bool {
     DATA_LOSS_ERRORS.iter().any(|part| line.contains(part))
 }
 
+/// Forgets the last unexpected error, unless it reports lost data.
+pub(crate) fn excuse_error() {
+    HISTORY.lock().error.take_if(|line| !is_data_loss(line));
+}
+
 pub(crate) fn take_error() -> Option<String> {
     HISTORY.lock().error.take()
 }

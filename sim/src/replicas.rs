@@ -114,8 +114,13 @@ pub(crate) fn check_equal(world: &World) -> Result<()> {
             .flat_map(|topic| topic.local_partitions())
         {
             let name = format!("{}-{}", partition.id().topic, partition.id().index);
-            let replica = ReplicaContents::read(*node, &partition)
-                .with_context(|| format!("{name} on node {node}"))?;
+            let replica = ReplicaContents::read(*node, &partition);
+            // The read can be the first to find damage. The next host to run would be blamed for
+            // the error that it logs.
+            if host.has_bad_disk {
+                crate::history::excuse_error();
+            }
+            let replica = replica.with_context(|| format!("{name} on node {node}"))?;
 
             let earlier_replicas = partitions.entry(partition.id().clone()).or_default();
             earlier_replicas
