@@ -246,7 +246,7 @@ impl Log {
         let Some(journal_handle) = &self.journal else {
             return self.log_end() > self.durable_end();
         };
-        // The journal may be behind if the log was closed during a restart at a lower offset.
+        // The journal's end is stale if the log was closed during a restart at a lower offset.
         let committed_end = journal_handle.partition.committed_end().min(self.log_end());
         self.durable_end
             .fetch_max(committed_end.0, Ordering::AcqRel);

@@ -407,8 +407,8 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Marks the data directory of a single-node cluster as trusted. Writes the incarnation file
-    /// only if it is new or a copy, so that a start costs no sync.
+    /// Confirms that the data directory of a single-node cluster is the current one. Writes the
+    /// incarnation file only if it has to change, so that an ordinary start costs no sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
         // Without a stored creation time, the write stores the file's actual one, so it no longer
         // looks like a copy.
