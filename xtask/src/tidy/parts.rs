@@ -319,8 +319,10 @@ mod tests {
             check(&[("protocols/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
         );
 
-        let driver = "agent.gateway().remote().spawn(x)";
-        assert!(check(&[("protocols/mqtt/src/connection.rs", driver)]).contains("uses remote"));
+        let driver = "agent.gateway().internal_client().spawn(x)";
+        assert!(
+            check(&[("protocols/mqtt/src/connection.rs", driver)]).contains("uses internal_client")
+        );
         assert_eq!(check(&[("protocols/mqtt/src/driver/a.rs", driver)]), "");
         assert!(check(&[("edge/gateway/src/a.rs", "struct MqttSession;")]).contains("names mqtt"));
         assert!(check(&[("node/broker/src/part.rs", "impl Broker {}")]).contains("uses Broker"));
