@@ -14,7 +14,7 @@ mod filter {
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Dialect {
         Jms,
-        RocketMq,
+        Sql92,
     }
 
     struct Message<'a>(&'a str);
@@ -31,7 +31,7 @@ mod filter {
     }
 
     pub fn check(text: &str, value: &str) {
-        for dialect in [Dialect::RocketMq, Dialect::Jms] {
+        for dialect in [Dialect::Sql92, Dialect::Jms] {
             let _ = parse::sql(text, dialect).map(|it| it.matches(&Message(value)));
         }
     }

@@ -65,7 +65,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("replicas", &["link", "env", "activity", "records", "log", "share", "access", "metadata", "replication", "coordinators", "registry", "config", "security", "bucket", "archive"]),
     ("drivers", &["link", "env", "activity", "records", "access", "security", "log", "metadata", "replication", "coordinators", "config", "replicas"]),
     ("broker", &["link", "env", "activity", "records", "log", "access", "metadata", "replication", "config", "security", "bucket", "replicas", "drivers"]),
-    ("monitor", &["link", "env", "forms", "broker", "wire"]),
+    ("monitor", &["link", "env", "records", "forms", "broker", "wire"]),
     ("channels", &["env", "forms", "security"]),
     ("dead-letters", &["env", "records", "wire", "client"]),
     ("kafka-import", &["env", "records", "wire", "log", "access", "metadata", "config"]),

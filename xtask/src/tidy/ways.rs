@@ -17,7 +17,10 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
             .find(|source| source.0 == file)
             .map_or("", |source| &source.1);
         // Tests make up protocols of their own.
-        let names = literals_after(text.split("#[cfg(test)]").next().unwrap_or(text), prefix);
+        let code = text.split("#[cfg(test)]").next().unwrap_or(text);
+        // A line break can be anywhere in the prefix.
+        let code = Vec::from_iter(code.split_whitespace()).join(" ");
+        let names = literals_after(&code, prefix);
         if names.is_empty() {
             problems.push(format!(
                 "{file} has no `{prefix}`; correct xtask/src/tidy/ways.rs"

@@ -105,8 +105,26 @@ use contact::ISOLATED_AFTER;
 use data_directory::{Confirmation, DirectoryUse};
 use messages::Message;
 use node::Node;
-use startup::StartMode;
 use types::Raft;
+
+/// What a node has to do after opening its files, before it can serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StartMode {
+    /// Lead a quorum that needs nobody else.
+    Lead {
+        /// Whether the files are new.
+        is_new: bool,
+        /// Whether it still leads, according to its last vote.
+        was_leader: bool,
+    },
+    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was
+    /// made, and lead if none calls.
+    Listen,
+    /// Become a member and replay the log.
+    Join,
+    /// Find the leader, or be elected.
+    Rejoin,
+}
 
 /// A boxed future, compiled once in this crate. The body of an `async fn` is compiled again in
 /// every crate that awaits it. For starting and stopping a node that would mean all of openraft, in

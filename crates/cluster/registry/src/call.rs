@@ -8,6 +8,14 @@ use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::schema_id::SchemaId;
 use crate::views::{Config, Mode, Submission};
 
+/// How a version is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    /// It is hidden, and its schema can still be read by its id.
+    Soft,
+    Permanent,
+}
+
 /// Selects a version of a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VersionSelector {

@@ -6,6 +6,7 @@ use std::ops::AddAssign;
 
 use uuid::Uuid;
 
+use crate::call::Deletion;
 use crate::error::SchemaRegistryError;
 use crate::limits::{
     IDS_SKIPPED, RESTORED_EPOCH_MIN, SKIP_CLOCK_SECONDS_MAX, SKIP_CLOCK_START_MS, SKIPPED_TO_MAX,
@@ -13,7 +14,6 @@ use crate::limits::{
 use crate::request::{Digest, Reply, Request};
 use crate::stored::{Key, Schema, Settings, Value, VersionEntry};
 use crate::views::SubjectVersionRef;
-use crate::writing::Deletion;
 
 /// The memory of an entry in all maps, without its texts.
 pub(crate) const ENTRY_BYTES: usize = 256;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::call::{DeletedFilter, VersionSelector};
+use crate::call::{DeletedFilter, Deletion, VersionSelector};
 use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::limits::{SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX};
 use crate::reading::{VersionWithEntry, subject_not_found};
@@ -13,14 +13,6 @@ use crate::request::{CompatibilityStamp, Reply, SchemaDraft, VersionsToCompare};
 use crate::state::Registry;
 use crate::stored::{Key, Schema, SchemaBody, Settings, Value, VersionEntry};
 use crate::views::{Level, Mode};
-
-/// How a version is deleted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Deletion {
-    /// It is hidden, and its schema can still be read by its id.
-    Soft,
-    Permanent,
-}
 
 impl Registry {
     /// Adds the parsed schema `draft` as a new version of `subject`, or returns the version that

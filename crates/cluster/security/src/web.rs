@@ -2,9 +2,9 @@
 //!
 //! A connection has TLS if its `Env` dials with TLS. Deliberately absent: redirects and timeouts.
 
+mod common;
 mod proxy;
 
-use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,29 +16,12 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 
+pub use self::common::{HttpError, address};
 use self::proxy::Proxy;
 use crate::tls;
 
-/// Why a request has no response. The text holds no part of the request.
-pub type HttpError = Box<dyn Error + Send + Sync>;
-
 /// The most memory that the head of a response can make us reserve.
 const RESERVED_BYTES_MAX: usize = 8 << 20;
-
-/// The `host:port` of an `http` or `https` URL.
-#[must_use]
-pub fn address(url: &Uri) -> Option<String> {
-    let usual_port = match url.scheme_str()? {
-        "https" => 443,
-        "http" => 80,
-        _ => return None,
-    };
-    Some(format!(
-        "{}:{}",
-        url.host()?,
-        url.port_u16().unwrap_or(usual_port)
-    ))
-}
 
 /// A connection to one server. Dropping it closes it.
 #[derive(Debug)]

@@ -24,7 +24,8 @@ use crate::limits::FILTER_BYTES_MAX;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     Jms,
-    RocketMq,
+    /// As in the filters of type `SQL92` of RocketMQ.
+    Sql92,
 }
 
 /// The `kind` of an expression in SQL.
@@ -86,7 +87,7 @@ impl Filter {
             return Ok(Filter::Constant(Value::Boolean(true)));
         }
         if *kind == SQL_KIND {
-            return parse::sql(expression, Dialect::RocketMq);
+            return parse::sql(expression, Dialect::Sql92);
         }
 
         let tags = expression

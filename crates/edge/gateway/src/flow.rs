@@ -14,12 +14,11 @@ use broker::{NodeId, TopicImage, TopicRef};
 use bytes::Bytes;
 use env::clock::timeout;
 
-use crate::Delivery;
 use crate::error::{Kind, Result};
 use crate::limits::{BLOCKED_AFTER, CALL_TIME_MAX};
 use crate::producer::Producer;
 use crate::router::{RequestDeadlines, Router};
-use crate::stored::Response;
+use crate::stored::{Delivery, Response};
 
 /// Tracks the writes of one client, which block while a disk is full. Clones share their state.
 #[derive(Clone)]

@@ -21,22 +21,13 @@ use futures_util::future::BoxFuture;
 use crate::error::{Kind, Result};
 use crate::relays::ResponsePools;
 use crate::request::{Pull, Read, Request};
-use crate::stored::{Response, TopicAndPartition};
+use crate::stored::{Delivery, Response, TopicAndPartition};
 
 /// Whether a batch is part of a transaction.
 #[derive(Clone, Copy)]
 enum AppendKind {
     Idempotent,
     Transactional,
-}
-
-/// Whether consumers may see a batch at once, or only at its delivery time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivery {
-    /// Consumers see the batch at once.
-    Immediate,
-    /// The records have a header with the time of their delivery.
-    Delayed,
 }
 
 impl Delivery {

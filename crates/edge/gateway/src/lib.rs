@@ -42,7 +42,6 @@ pub use filter::Expression;
 pub use flow::WriteFlow;
 pub use gateway::Gateway;
 pub use idempotency::IdempotencyKey;
-pub use leader::Delivery;
 pub use operations::accounts::{Accounts, ImportedAccounts};
 pub use operations::backup::BackupRequest;
 pub use operations::batches::FetchedBatches;
@@ -65,4 +64,5 @@ pub use request::{
     PullResult,
 };
 pub use router::{RequestDeadlines, Router, Rpc};
+pub use stored::Delivery;
 pub use stored::{PartitionId, Response, StoredRecord, TopicAndPartition};

@@ -25,12 +25,11 @@ use parking_lot::Mutex;
 use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, sequence};
 use tokio::sync::oneshot;
 
-use crate::Delivery;
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::{BATCHES_IN_FLIGHT_MAX, BLOCKED_AFTER};
 use crate::request::Request;
 use crate::router::{RequestDeadlines, Router};
-use crate::stored::{Response, TopicAndPartition};
+use crate::stored::{Delivery, Response, TopicAndPartition};
 
 /// For a larger message, the copy costs more than the write.
 const MERGEABLE_BYTES_MAX: usize = 8 << 10;

@@ -13,6 +13,15 @@ use bytes::Bytes;
 use records::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
+/// Whether consumers may see a batch at once, or only at its delivery time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// Consumers see the batch at once.
+    Immediate,
+    /// The records have a header with the time of their delivery.
+    Delayed,
+}
+
 /// The delivery count of a record that is read without a lease.
 pub(crate) const FIRST_DELIVERY: i16 = 1;
 

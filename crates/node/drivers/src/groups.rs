@@ -21,8 +21,16 @@ use tokio::sync::mpsc;
 pub use replicas::topics::OFFSETS_TOPIC;
 
 use self::cluster::GroupCluster;
-use self::recovered::FetchScope;
 use crate::coordinator::{Coordinator, Machine, ShardError, Step};
+
+/// Which offsets an OffsetFetch request asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FetchScope {
+    /// It names its partitions, as a consumer does that resumes from the response.
+    NamedPartitions,
+    /// All offsets of the group, as an admin tool asks for.
+    AllOffsets,
+}
 
 /// All groups that this broker coordinates.
 #[derive(Debug)]

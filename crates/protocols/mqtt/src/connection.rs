@@ -56,7 +56,7 @@ pub(crate) struct Negotiated {
 }
 
 /// The state of one connection.
-pub(crate) struct Connection {
+pub(crate) struct ClientConnection {
     stream: Stream,
     input: InputBuffer,
     output: OutputBuffer,
@@ -180,7 +180,7 @@ impl Phase {
     }
 }
 
-impl Connection {
+impl ClientConnection {
     /// Creates the connection for an accepted client.
     ///
     /// A resumed session brings the messages that the client has not acknowledged (`sent`), the
@@ -194,7 +194,7 @@ impl Connection {
         negotiated: Negotiated,
         session: Session,
         resumed: Option<ResumedProgress>,
-    ) -> Box<Connection> {
+    ) -> Box<ClientConnection> {
         let ResumedProgress { progress, is_stale } = resumed.unwrap_or_default();
         let Progress {
             sent,
@@ -203,7 +203,7 @@ impl Connection {
             outboxes: outbox_count,
             ..
         } = progress;
-        Box::new(Connection {
+        Box::new(ClientConnection {
             stream,
             input,
             output,
@@ -222,7 +222,7 @@ impl Connection {
     }
 
     /// Serves the connection until it ends, and then releases its session.
-    pub(crate) async fn run(mut self: Box<Connection>) {
+    pub(crate) async fn run(mut self: Box<ClientConnection>) {
         let close_reason = loop {
             let request = poll_fn(|context| match self.poll(context) {
                 Ok(None) => Poll::Pending,
@@ -542,14 +542,14 @@ impl Connection {
     ///
     /// The will is published unless the client has disconnected normally or its credentials are
     /// revoked.
-    async fn close(self: Box<Connection>, close_reason: CloseReason) {
+    async fn close(self: Box<ClientConnection>, close_reason: CloseReason) {
         tracing::debug!(client = &**self.session.agent().client_id(), end = ?close_reason, "MQTT connection ends");
         if let CloseReason::Fault(error) = close_reason {
             record_limit_error(error.reason, error.text);
         }
 
         let progress = self.progress();
-        let Connection {
+        let ClientConnection {
             stream,
             mut output,
             negotiated,

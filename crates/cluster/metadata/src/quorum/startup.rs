@@ -22,8 +22,8 @@ use super::opened::{OpenedFiles, StoredFiles};
 use super::peers::Peers;
 use super::types::{Raft, StoredMembership};
 use super::{
-    Inner, Quorum, Running, announcements, handlers, latency_stats, network, old_nodes, removals,
-    sessions, tasks,
+    Inner, Quorum, Running, StartMode, announcements, handlers, latency_stats, network, old_nodes,
+    removals, sessions, tasks,
 };
 use crate::files::incarnation::DirectoryTrust;
 use crate::files::writer::WriterCommand;
@@ -34,25 +34,6 @@ use crate::limits::OPERATIONS_WAITING_MAX;
 /// Running members call within two seconds, and the rest is for machines that boot after it. Later,
 /// a forgotten node must not be able to stop it.
 const NEW_CLUSTER_PROBATION: Duration = Duration::from_secs(600);
-
-/// What a node has to do after opening its files, before it can serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StartMode {
-    /// Lead a quorum that needs nobody else.
-    Lead {
-        /// Whether the files are new.
-        is_new: bool,
-        /// Whether it still leads, according to its last vote.
-        was_leader: bool,
-    },
-    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was
-    /// made, and lead if none calls.
-    Listen,
-    /// Become a member and replay the log.
-    Join,
-    /// Find the leader, or be elected.
-    Rejoin,
-}
 
 impl StartMode {
     /// Chooses how a node starts, from its stored Raft membership and from whether its data

@@ -12,7 +12,7 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{HttpError, address};
+use super::common::{HttpError, address};
 use crate::tls;
 
 /// The most bytes of a proxy's response to `CONNECT`.

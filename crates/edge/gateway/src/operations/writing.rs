@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use wire::{ApiKey, ErrorCode};
 
-use crate::Delivery;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::idempotency::{FindBatches, IdempotencyKey};
@@ -16,7 +15,7 @@ use crate::limits::{REPLICATION_TIMEOUT, RETRY_TIMEOUT};
 use crate::recoveries::RecoveryCheck;
 use crate::request::Request;
 use crate::router::RequestDeadlines;
-use crate::stored::Response;
+use crate::stored::{Delivery, Response};
 
 /// Partitions that one operation writes at a time.
 const CONCURRENT_PARTITIONS_MAX: usize = 8;

@@ -10,18 +10,9 @@ use metadata::{Image, TopicId};
 use records::LeaderEpoch;
 use replicas::positions::{LogPosition, PositionValidation};
 
-use super::{Groups, OFFSETS_TOPIC};
+use super::{FetchScope, Groups, OFFSETS_TOPIC};
 use crate::elections::{coordinator_partition, last_truncation_epoch, share_state_election_epoch};
 use crate::requests::{NODE_TIMEOUT, UsedBeforeRecovery};
-
-/// Which offsets an OffsetFetch request asks for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FetchScope {
-    /// It names its partitions, as a consumer does that resumes from the response.
-    NamedPartitions,
-    /// All offsets of the group, as an admin tool asks for.
-    AllOffsets,
-}
 
 impl Groups {
     /// Corrects the response to an OffsetFetch after an unclean election. If a partition has lost

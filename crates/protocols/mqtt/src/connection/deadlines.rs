@@ -7,7 +7,7 @@ use std::time::Duration;
 use env::clock::{Deadline, Timer};
 use listeners::UNCOUNTED_INPUT_BYTES;
 
-use super::{CloseReason, Connection, Phase};
+use super::{ClientConnection, CloseReason, Phase};
 use crate::codec::encode;
 use crate::codec::packets::Reason;
 use crate::limits::{PACKET_TIME, STALL_TIME};
@@ -17,7 +17,7 @@ fn clear_if_expired(deadline: &mut Option<Deadline>) -> bool {
     deadline.take_if(|deadline| deadline.has_passed()).is_some()
 }
 
-impl Connection {
+impl ClientConnection {
     /// Starts the connection's deadlines that apply now, and acts on those that have passed.
     ///
     /// `is_delivery_blocked` says that the client takes no more messages, because its Receive

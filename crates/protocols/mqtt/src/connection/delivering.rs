@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 
 use super::window::{InFlight, Reread};
-use super::{CloseReason, Connection};
+use super::{ClientConnection, CloseReason};
 use crate::codec::encode::{self, OutgoingPublish};
 use crate::codec::packets::{Ack, Reason, Version};
 use crate::driver::lease::Lease;
@@ -30,7 +30,7 @@ enum Attempt {
     Repeated,
 }
 
-impl Connection {
+impl ClientConnection {
     /// Whether the client's Receive Maximum and the output buffer allow the next packet.
     pub(super) fn may_deliver(&self) -> bool {
         let has_credit = self.send_window.sent_count() < self.negotiated.in_flight_max.into();

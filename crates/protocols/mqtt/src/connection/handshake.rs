@@ -19,7 +19,7 @@ use listeners::{
 };
 
 use super::framing::{next_frame, record_limit_error};
-use super::{Connection, Negotiated};
+use super::{ClientConnection, Negotiated};
 use crate::agent::MqttAgent;
 use crate::codec;
 use crate::codec::encode::{self, Connack, Recipient};
@@ -79,7 +79,7 @@ pub(crate) async fn open(
     peer: SocketAddr,
     mut permit: ConnectionPermit,
     tls: Tls,
-) -> Option<(Box<Connection>, ConnectionPermit)> {
+) -> Option<(Box<ClientConnection>, ConnectionPermit)> {
     let unauthenticated_permit = gateway.guard().track_unauthenticated(peer.ip())?;
     let handshake = timeout(
         HANDSHAKE_TIME,
@@ -294,7 +294,7 @@ fn accept(
     connect: &Connect,
     session: Session,
     resumed: Option<ResumedProgress>,
-) -> Box<Connection> {
+) -> Box<ClientConnection> {
     let config = session.agent().gateway().config();
     let mut output = OutputBuffer::default();
     let expiry_seconds = connect.expiry_seconds.min(config.mqtt.expiry_seconds_max);
@@ -326,7 +326,7 @@ fn accept(
     connection
         .input
         .charge_to(agent.gateway().budget().quota_owner(agent.caller(), "mqtt"));
-    Connection::new(
+    ClientConnection::new(
         connection.stream,
         connection.input,
         output,

@@ -14,7 +14,7 @@ use futures_util::FutureExt;
 use gateway::Kind;
 
 use super::intake::{Outcome, PendingAck, QueuedRequest, Request, RequestBatch};
-use super::{BlockingRequest, CloseReason, Connection};
+use super::{BlockingRequest, ClientConnection, CloseReason};
 use crate::agent::MqttAgent;
 use crate::codec::encode;
 use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
@@ -200,7 +200,7 @@ fn ends_connection(version: Version, ack: &PendingAck) -> bool {
     }
 }
 
-impl Connection {
+impl ClientConnection {
     /// Queues a PUBLISH of `bytes` bytes for the next request batch.
     pub(super) fn queue_publish(&mut self, publish: Publish, bytes: usize) -> Result<(), Fault> {
         let Publish {

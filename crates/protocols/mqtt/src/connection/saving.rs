@@ -9,11 +9,11 @@ use std::task::{Context, Poll};
 use env::clock::Deadline;
 use futures_util::FutureExt;
 
-use super::{CloseReason, Connection};
+use super::{ClientConnection, CloseReason};
 use crate::limits::SAVE_PERIOD;
 use crate::machine::Progress;
 
-impl Connection {
+impl ClientConnection {
     /// Holds the next packets back until all changes so far are stored.
     pub(super) fn hold_output_until_saved(&mut self) {
         self.output.hold_until_saved(self.session_saves.request());

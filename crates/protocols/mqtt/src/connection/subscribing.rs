@@ -5,7 +5,7 @@ use std::sync::Arc;
 use env::clock::Deadline;
 use gateway::Kind;
 
-use super::{CloseReason, Connection};
+use super::{ClientConnection, CloseReason};
 use crate::codec::encode;
 use crate::codec::packets::{Reason, split_filter};
 use crate::limits::{SAVE_PERIOD, SMALL_SESSION_SUBSCRIPTIONS_MAX};
@@ -53,7 +53,7 @@ impl RequestedSubscription {
     }
 }
 
-impl Connection {
+impl ClientConnection {
     /// Carries out a SUBSCRIBE, and queues its SUBACK. `None` stands for a filter that is not
     /// valid.
     pub(super) async fn subscribe(

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 
-use super::signal::{Identity, Interest};
-use super::table::InterestChange;
+use super::signal::{Identity, Interest, InterestChange};
 
 /// An inbox without a subscription stays its user's for one to two times this period.
 const RESERVATION_PERIOD: Duration = Duration::from_secs(600);

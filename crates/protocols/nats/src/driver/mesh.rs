@@ -16,9 +16,9 @@ use subjects::Peer;
 use tokio::sync::oneshot;
 
 use super::router::SubjectRouter;
-use super::signal::{Interest, NodeRequest, NodeResponse, Signal};
+use super::signal::{Interest, InterestChange, NodeRequest, NodeResponse, Signal};
 use super::sink::{DeliveryBatch, NodeEvent};
-use super::table::{InterestChange, RemoteNode, RoutingTable, Subscriber};
+use super::table::{RemoteNode, RoutingTable, Subscriber};
 use crate::limits::FLUSH_WAIT;
 
 impl SubjectRouter {

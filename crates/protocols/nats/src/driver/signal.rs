@@ -10,6 +10,13 @@ use actors::{Call, ServiceStats};
 use serde::{Deserialize, Serialize};
 use subjects::Message;
 
+/// Whether an interest is added or removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InterestChange {
+    Added,
+    Removed,
+}
+
 /// The name of signals on the link.
 pub(crate) const SIGNAL: &str = "subjects";
 

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::clients::{ClientState, Subscription};
 use super::inboxes::InboxOwners;
-use super::signal::{Identity, Interest};
+use super::signal::{Identity, Interest, InterestChange};
 
 #[derive(Default)]
 pub(crate) struct RoutingTable {
@@ -51,13 +51,6 @@ pub(crate) struct RoutingTable {
     /// The patterns and topics that were followed when the feeds last changed.
     pub followed_topics: HashSet<(Arc<str>, Arc<str>)>,
     pub feeds: HashMap<PartitionId, WithTask<PartitionFeed>>,
-}
-
-/// Whether an interest is added or removed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum InterestChange {
-    Added,
-    Removed,
 }
 
 /// A subscription of this node, or an interest of another.
