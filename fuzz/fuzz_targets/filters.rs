@@ -11,11 +11,7 @@ mod filter {
     mod parse;
     mod tokens;
 
-    #[derive(Clone, Copy, PartialEq, Eq)]
-    enum Dialect {
-        Jms,
-        Sql92,
-    }
+    use tokens::Dialect;
 
     struct Message<'a>(&'a str);
 

@@ -31,8 +31,11 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
 
     let protocols = declared_names(PROTOCOLS, "Protocol { name: ");
     let topics = declared_names(INTERNAL_TOPICS, "_TOPIC: &str = ");
-    // A name such as `nats.websocket` is a second listener of a protocol.
-    let protocols = protocols.iter().filter(|name| !name.contains('.'));
+    // A name such as `nats.websocket` is a second listener of a protocol, and `amqp-metrics`
+    // carries no messages.
+    let protocols = protocols
+        .iter()
+        .filter(|name| !name.contains('.') && !name.ends_with("-metrics"));
     for protocol in protocols.filter(|name| !ways.contains(&format!(", \"{name}\", "))) {
         problems.push(format!("the protocol {protocol} has no way in {TABLE}"));
     }

@@ -17,16 +17,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::condition::Filter;
 pub use self::condition::{Source, Value};
 pub(crate) use self::properties::Properties;
+use self::tokens::Dialect;
 use crate::error::{Kind, Result};
 use crate::limits::FILTER_BYTES_MAX;
-
-/// The variant of SQL-92 in which a filter is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Dialect {
-    Jms,
-    /// As in the filters of type `SQL92` of RocketMQ.
-    Sql92,
-}
 
 /// The `kind` of an expression in SQL.
 const SQL_KIND: i32 = 2;

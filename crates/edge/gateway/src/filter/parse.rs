@@ -5,10 +5,9 @@
 
 use std::cmp::Ordering::{self, Greater, Less};
 
-use super::Dialect;
 use super::condition::{Filter, TextPosition, Value};
 use super::like::Like;
-use super::tokens::{self, Token};
+use super::tokens::{self, Dialect, Token};
 use crate::error::{Error, Kind, Result};
 use crate::limits::FILTER_DEPTH_MAX;
 

@@ -1,6 +1,5 @@
 //! Splits an SQL filter into tokens.
 
-use super::Dialect;
 use super::condition::Value;
 use crate::error::{Error, Kind, Result};
 
@@ -196,4 +195,12 @@ fn read_number(text: &str) -> Option<(Token<'_>, &str)> {
         ),
         Err(_) => (Token::Constant(Value::Float(number.parse().ok()?)), rest),
     })
+}
+
+/// The variant of SQL-92 in which a filter is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Jms,
+    /// As in the filters of type `SQL92` of RocketMQ.
+    Sql92,
 }

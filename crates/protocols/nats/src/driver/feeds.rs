@@ -21,10 +21,9 @@ use subjects::service::Mode;
 use super::clients::Subscription;
 use super::router::SubjectRouter;
 use super::routing::DeliveryKind;
+use super::signal::InterestChange;
 use super::sink::{BufferLevel, Delivery, DeliveryBatch};
-use super::table::{
-    FeedProgress, InterestChange, PartitionFeed, RoutingTable, Subscriber, WithTask,
-};
+use super::table::{FeedProgress, PartitionFeed, RoutingTable, Subscriber, WithTask};
 use crate::metrics::DropReason;
 use crate::record;
 

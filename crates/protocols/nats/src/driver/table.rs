@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::clients::{ClientState, Subscription};
 use super::inboxes::InboxOwners;
-use super::signal::{Identity, Interest, InterestChange};
+use super::signal::{Identity, Interest};
 
 #[derive(Default)]
 pub(crate) struct RoutingTable {
