@@ -6,6 +6,7 @@ from typing import Any
 from urllib.request import urlopen
 
 import confluent_kafka as kafka
+import pika
 from confluent_kafka.admin import AdminClient, ConfigResource
 
 from clients.faithful.shared import HOST, WAIT_SECONDS, api, channel_of, get, produce, transact
@@ -167,3 +168,8 @@ def ttl_or_delay(lab: Lab, cleanup: ExitStack) -> None:
 
     channel.basic_consume("ttl-next", lambda *_: None)
     until("no letter beside a consumer", lambda: [it["letters"] for it in lab.walser("dlq", "list", "ttl-next")] == [0], WAIT_SECONDS)
+
+    channel.queue_declare("ttl-own", durable=True, arguments=to_queue("ttl-next"))
+    channel.basic_publish("", "ttl-own", b"x", pika.BasicProperties(expiration="1"))
+    until("the delayed message", lambda: len(lab.walser("dlq", "list", "ttl-next", "--include-settled")) == 2, WAIT_SECONDS)
+    expect("the letters after a TTL of the message", [it["letters"] for it in lab.walser("dlq", "list", "ttl-next")], [0])

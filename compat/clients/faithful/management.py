@@ -50,8 +50,11 @@ def stream_offset(lab: Lab, cleanup: ExitStack) -> None:
     """The broker confirms the filter with a stream's offset. RabbitMQ's Java client fails without that."""
     channel_of(lab, cleanup).queue_declare("offset-stream", durable=True, arguments={"x-queue-type": "stream"})
     name = symbol("rabbitmq:stream-offset-spec")
-    receiver = connect(lab, cleanup).create_receiver("/queues/offset-stream", options=Filter({name: Described(name, "first")}))
+    connection = connect(lab, cleanup)
+    connection.create_sender("/queues/offset-stream").send(Message(body="first"))
+    receiver = connection.create_receiver("/queues/offset-stream", options=Filter({name: Described(name, "first")}))
     filters = receiver.link.remote_source.filter
     filters.rewind()
     filters.next()
     expect("the confirmed filters", list(filters.get_object() or {}), [name])
+    expect("the offset of the message", receiver.receive().annotations.get("x-stream-offset"), 0)

@@ -249,7 +249,7 @@ async fn refresh_stats(
         .into_iter()
         .filter_map(|(id, consumed)| Some((id, consumed?)));
     // Offsets cannot tell dead letters from delayed messages, so a queue with those is not counted.
-    let counted_queues = counted_queues.filter(|(_, consumed)| !consumed.includes_expired);
+    let counted_queues = counted_queues.filter(|(_, consumed)| !consumed.is_work_queue);
     let consumed = std::collections::HashMap::<_, _>::from_iter(counted_queues);
     consumed
         .keys()

@@ -309,9 +309,11 @@ impl AmqpAgent {
             self.topics_by_dead_letter_content(|other| other == content)
                 .contains(&*topic.name)
         };
+        let is_delayed = topic_holds(DeadLetterContent::Delayed);
         let mut consumed = ConsumedDeadLetters {
             offsets: Vec::new(),
-            includes_expired: topic_holds(DeadLetterContent::Delayed),
+            includes_expired: is_delayed,
+            is_work_queue: is_delayed,
         };
         if topic_holds(DeadLetterContent::Retried) {
             // A retry queue sends all its messages back by itself, so none of them is an open dead
@@ -350,8 +352,11 @@ impl AmqpAgent {
         let depth = self.queue_manager.sum_depth(&queue, count).await?;
         // The topology cannot tell a delay before a work queue from a TTL before a dead-letter
         // queue. A consumer can.
-        consumed.includes_expired |=
-            !depth.consumers.is_empty() && topic_holds(DeadLetterContent::Expired);
+        if !depth.consumers.is_empty() {
+            // A message can have a TTL of its own, so any queue may have delayed it.
+            consumed.includes_expired = true;
+            consumed.is_work_queue |= topic_holds(DeadLetterContent::Expired);
+        }
         for partition in (0..).take(topic.partitions.len()) {
             let done_ranges = self
                 .queue_manager

@@ -19,6 +19,8 @@ pub struct ConsumedDeadLetters {
     pub offsets: Vec<(i32, std::ops::Range<i64>)>,
     /// The queue gets delayed messages by their expiry, so an expired message has not failed.
     pub includes_expired: bool,
+    /// Applications consume the queue as their work, so it is no dead-letter queue for an operator.
+    pub is_work_queue: bool,
 }
 
 /// The topic, partition and offset of a record that has failed.
@@ -131,7 +133,9 @@ pub struct DeadLetterReader {
     pub(crate) ledger: Ledger,
     /// Whether dead letters with the reason "expired" count as settled. See
     /// [`ConsumedDeadLetters::includes_expired`].
-    pub treats_expired_as_settled: bool,
+    treats_expired_as_settled: bool,
+    /// [`ConsumedDeadLetters::is_work_queue`].
+    pub is_work_queue: bool,
 }
 
 impl DeadLetterReader {
@@ -170,12 +174,14 @@ impl DeadLetterReader {
             reader,
             ledger,
             treats_expired_as_settled: false,
+            is_work_queue: false,
         })
     }
 
     /// Counts the dead letters in `consumed` as settled, because they have left their AMQP queue.
     pub fn mark_consumed(&mut self, consumed: ConsumedDeadLetters) {
         self.treats_expired_as_settled = consumed.includes_expired;
+        self.is_work_queue = consumed.is_work_queue;
         let ranges = consumed.offsets.into_iter();
         for (partition, offsets) in ranges.filter(|(_, offsets)| !offsets.is_empty()) {
             self.ledger

@@ -86,8 +86,7 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
         let topic = || json!(target.topic);
         // An empty topic gets a row, except an AMQP queue that only receives delayed messages by
         // their expiry: that is no dead-letter topic.
-        let is_listed =
-            !args.topics.is_empty() || !dead_letters.unfiltered.treats_expired_as_settled;
+        let is_listed = !args.topics.is_empty() || !dead_letters.unfiltered.is_work_queue;
         if counts.is_empty() && is_listed {
             rows.push([
                 topic(),

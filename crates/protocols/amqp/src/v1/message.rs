@@ -521,10 +521,14 @@ fn put_annotations<'a>(
     let derived_id = derived_id.and_then(|bytes| str::from_utf8(bytes).ok());
     broker_annotations.extend(derived_id.map(|id| ("x-message-id", Value::Text(id))));
 
-    // The publisher's own sections have its `x-` headers already, so only those of dead-lettering
-    // are added. Otherwise all are, but Qpid JMS casts those with `x-opt-` to types of its own.
+    // The publisher's own sections have its `x-` headers already, so only the broker's are
+    // added. Otherwise all are, but Qpid JMS casts those with `x-opt-` to types of its own.
     let becomes_annotation = |name: &str| match sections.filter(|_| !message.is_edited) {
-        Some(_) => name.starts_with("x-first-death-") || name.starts_with("x-last-death-"),
+        Some(_) => {
+            name.starts_with("x-first-death-")
+                || name.starts_with("x-last-death-")
+                || name == "x-stream-offset"
+        }
         None => {
             is_annotation(name)
                 && !name.starts_with("x-opt-")
