@@ -12,7 +12,7 @@ use crate::{paths, python};
 
 /// Runs the subcommand; the arguments are those of `playwright test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    check()?;
+    _ = check()?;
     packages::install(&[&CHROMIUM])?;
     python::build_broker()?;
     npm("test --", arguments)
@@ -21,7 +21,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
 /// Checks types, lints and the embedded files, without a browser.
 pub(crate) fn check() -> Result<ExitCode> {
     packages::install(&[&NPM])?;
-    npm("ci", &[])?;
+    _ = npm("ci", &[])?;
     npm("run check", &[])
 }
 

@@ -90,7 +90,8 @@ impl Connection {
             let mut slices = [IoSlice::new(&[]); 3 * FRAMES_PER_WRITE];
             let mut slice_count = 0;
             let mut total_len = 0;
-            for (frame_slices, unsent) in slices.chunks_exact_mut(3).zip(&self.unsent) {
+            for (frame_slices, unsent) in slices.as_chunks_mut::<3>().0.iter_mut().zip(&self.unsent)
+            {
                 let (front, tail) = unsent.frame.parts();
                 // `head` replaces the first bytes of `front`, because it has this request's
                 // correlation id.

@@ -20,3 +20,7 @@ pub mod serve;
 
 pub use embedded::{Broker, Options};
 pub use serve::StartError;
+
+// That crate only selects the features of dependencies.
+#[cfg(feature = "dev")]
+use dev_features as _;

@@ -80,7 +80,7 @@ impl Cursor {
         let next = ledgers
             .partitions()
             .contains(&self.partition)
-            .then(|| crate::tokens::to_base64(&postcard::to_stdvec(&parts).unwrap_or_default()));
+            .then(|| crate::tokens::to_base64(&postcard::to_vec(&parts).unwrap_or_default()));
         Paged { items, next }
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn erasure_tag(app: &App, user: &str) -> UserTag {
 /// Encrypts a login and its address for a token, because end users have no business knowing the
 /// broker's users.
 pub(crate) fn seal(app: &App, login: &(Login, IpAddr)) -> Option<Vec<u8>> {
-    Secret::new(app.secret.0).seal(LOGIN, &postcard::to_stdvec(login).ok()?)
+    Secret::new(app.secret.0).seal(LOGIN, &postcard::to_vec(login).ok()?)
 }
 
 /// Undoes [`seal`].
@@ -78,7 +78,7 @@ pub(crate) fn unseal(app: &App, sealed: &[u8]) -> Option<(Login, IpAddr)> {
 }
 
 pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
-    let claims = postcard::to_stdvec(&(grant, &app.name, user)).unwrap_or_default();
+    let claims = postcard::to_vec(&(grant, &app.name, user)).unwrap_or_default();
     to_base64(&[&claims, hmac::sign(&signing_key(app), &claims).as_ref()].concat())
 }
 

@@ -84,7 +84,6 @@ impl Supervisor {
 
     /// Wraps a task so that a panic in it is recorded as a failure, which stops the node. The panic
     /// then goes on unwinding. `origin` is where the task was started, for the message.
-    #[must_use]
     pub fn supervise<T: 'static>(
         &self,
         mut task: Task<T>,

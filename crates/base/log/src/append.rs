@@ -53,8 +53,8 @@ const WRITE_BUFFERS_MAX: usize = 1024;
 /// Batches that have their offsets, in the form in which they are written.
 pub(crate) struct AppendBlock<'a> {
     pub size: u32,
-    pub buffers: SmallVec<[IoSlice<'a>; 8]>,
-    pub batches: SmallVec<[BatchSummary; 4]>,
+    pub buffers: SmallVec<IoSlice<'a>, 8>,
+    pub batches: SmallVec<BatchSummary, 4>,
 }
 
 impl Log {

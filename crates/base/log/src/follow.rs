@@ -224,8 +224,8 @@ impl Log {
 /// Parses the batches that a follower has fetched, and checks everything that does not depend on
 /// its log: checksums, sizes, record counts and increasing offsets. Compaction may have left gaps
 /// and empty batches.
-fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
-    let mut valid_batches: SmallVec<[Batch<'_>; 4]> = SmallVec::new();
+fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<Batch<'_>, 4>, AppendError> {
+    let mut valid_batches: SmallVec<Batch<'_>, 4> = SmallVec::new();
     for batch in batches(bytes) {
         let batch = batch?;
         batch.check_crc()?;

@@ -95,7 +95,7 @@ pub(crate) struct PreparedBatch<'a> {
 }
 
 /// The batches of one append.
-pub(crate) type PreparedBatches<'a> = SmallVec<[PreparedBatch<'a>; 1]>;
+pub(crate) type PreparedBatches<'a> = SmallVec<PreparedBatch<'a>, 1>;
 
 impl<'a> PreparedBatch<'a> {
     /// A batch that is written as it was received. Only its first bytes, which have the base offset

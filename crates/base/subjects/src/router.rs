@@ -25,7 +25,7 @@ struct FilterSubscriptions<S> {
 
 /// The subscriptions that select one subject.
 #[derive(Debug)]
-pub struct MatchedSubscriptions<'a, S>(SmallVec<[&'a FilterSubscriptions<S>; 4]>);
+pub struct MatchedSubscriptions<'a, S>(SmallVec<&'a FilterSubscriptions<S>, 4>);
 
 impl<S> Default for Router<S> {
     fn default() -> Router<S> {
@@ -108,8 +108,8 @@ impl<'a, S> MatchedSubscriptions<'a, S> {
     /// The names of the NATS queue groups among these subscriptions. Members with different filters
     /// share a group.
     #[must_use]
-    pub fn queue_groups(&self) -> SmallVec<[&'a str; 2]> {
-        let mut names: SmallVec<_> = self
+    pub fn queue_groups(&self) -> SmallVec<&'a str, 2> {
+        let mut names: SmallVec<_, _> = self
             .0
             .iter()
             .flat_map(|&entry| entry.queue_groups.keys().map(|name| &**name))
@@ -131,7 +131,7 @@ impl<'a, S> MatchedSubscriptions<'a, S> {
         node: Option<i32>,
         rotation: usize,
     ) -> impl Iterator<Item = &'a S> + use<'a, S> {
-        let mut parts = SmallVec::<[&'a [(Peer, S)]; 4]>::new();
+        let mut parts = SmallVec::<&'a [(Peer, S)], 4>::new();
         for &entry in &self.0 {
             match group {
                 Some(name) => parts.extend(entry.queue_groups.get(name).map(Vec::as_slice)),

@@ -5,7 +5,7 @@
 //! external region is described by a token and its length.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A part of the data to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Piece {
 /// After decoding, this is a single slice of the receive buffer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Records {
-    pieces: SmallVec<[Piece; 1]>,
+    pieces: SmallVec<Piece, 1>,
 }
 
 impl Records {
@@ -89,7 +89,7 @@ impl From<Bytes> for Records {
             return Records::empty();
         }
         Records {
-            pieces: smallvec![Piece::Bytes(bytes)],
+            pieces: SmallVec::from([Piece::Bytes(bytes)]),
         }
     }
 }

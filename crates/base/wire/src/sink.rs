@@ -83,7 +83,7 @@ impl Sink for Counter {
 #[derive(Debug, Default)]
 pub struct Encoder {
     buffer: BytesMut,
-    pieces: SmallVec<[Piece; 1]>,
+    pieces: SmallVec<Piece, 1>,
     len: usize,
 }
 
@@ -168,7 +168,7 @@ impl Sink for Encoder {
 /// Encoded bytes as a list of pieces. A response without a large payload is a single piece.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Encoded {
-    pieces: SmallVec<[Piece; 1]>,
+    pieces: SmallVec<Piece, 1>,
     len: usize,
 }
 

@@ -458,6 +458,6 @@ fn base_name(name: &str) -> &str {
 
 fn encode(manifest: &Manifest) -> Result<(Bytes, String), BucketError> {
     let content =
-        postcard::to_stdvec(manifest).map_err(|error| BucketError::Failed(error.to_string()))?;
+        postcard::to_vec(manifest).map_err(|error| BucketError::Failed(error.to_string()))?;
     Ok(seal::append_trailer(content, MANIFEST_KIND))
 }

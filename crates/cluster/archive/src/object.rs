@@ -174,7 +174,10 @@ impl RemoteObject {
         let (batch_bytes, aborted_bytes) =
             rest.split_at_checked(rest.len().checked_sub(aborted_len)?)?;
         let aborted = aborted_bytes
-            .chunks_exact(ABORTED_TRANSACTION_BYTES)
+            .as_chunks::<ABORTED_TRANSACTION_BYTES>()
+            .0
+            .iter()
+            .map(|entry| entry.as_slice())
             .map(|mut fields| AbortedTransaction {
                 producer_id: ProducerId(fields.get_i64()),
                 first_offset: Offset(fields.get_i64()),

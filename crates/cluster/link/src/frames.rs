@@ -35,7 +35,7 @@ impl Hello {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, OPEN_LINK.to_vec()).unwrap_or_default()
+        postcard::serialize_with_flavor(self, OPEN_LINK.to_vec()).unwrap_or_default()
     }
 }
 

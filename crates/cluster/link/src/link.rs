@@ -279,7 +279,7 @@ impl Link {
         signal: &S,
         backlog_max: usize,
     ) -> Option<usize> {
-        let payload = postcard::to_stdvec(signal).ok()?;
+        let payload = postcard::to_vec(signal).ok()?;
         let connection = self.get_or_connect((to, TrafficClass::Data)).ok()?;
         connection.queue_signal(
             const { MessageKind::from_name(S::NAME) },

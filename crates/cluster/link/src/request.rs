@@ -5,6 +5,7 @@
 //! response.
 
 use std::any::Any;
+use std::io;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -102,7 +103,7 @@ pub(crate) trait AnyRequest: Any + Send + Sync {
     fn kind(&self) -> MessageKind;
     fn effect(&self) -> Effect;
     fn class(&self) -> TrafficClass;
-    fn encode(&self, bytes: &mut Vec<u8>) -> postcard::Result<()>;
+    fn encode(&self, bytes: &mut Vec<u8>) -> io::Result<()>;
     fn duplicate(&self) -> Box<dyn AnyRequest>;
 }
 
@@ -119,8 +120,8 @@ impl<R: Request> AnyRequest for R {
         Request::class(self)
     }
 
-    fn encode(&self, bytes: &mut Vec<u8>) -> postcard::Result<()> {
-        postcard::to_io(self, bytes).map(drop)
+    fn encode(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        postcard::to_extend(self, bytes).map_err(io::Error::other)
     }
 
     fn duplicate(&self) -> Box<dyn AnyRequest> {
@@ -130,11 +131,11 @@ impl<R: Request> AnyRequest for R {
 
 /// A [`Request::Response`] of any type.
 pub(crate) trait AnyResponse: Any + Send {
-    fn encode(&self, bytes: &mut Vec<u8>) -> postcard::Result<()>;
+    fn encode(&self, bytes: &mut Vec<u8>) -> io::Result<()>;
 }
 
 impl<T: Serialize + Send + 'static> AnyResponse for T {
-    fn encode(&self, bytes: &mut Vec<u8>) -> postcard::Result<()> {
-        postcard::to_io(self, bytes).map(drop)
+    fn encode(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        postcard::to_extend(self, bytes).map_err(io::Error::other)
     }
 }

@@ -136,12 +136,12 @@ impl Socket<'_> {
     pub(crate) fn push_frame(
         &mut self,
         head: &impl Serialize,
-        write_payload: impl FnOnce(&mut Vec<u8>) -> postcard::Result<()>,
+        write_payload: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
         let start = self.output.len();
         self.output.extend([0; LEN_BYTES]);
-        postcard::to_io(head, &mut self.output).map_err(io::Error::other)?;
-        write_payload(&mut self.output).map_err(io::Error::other)?;
+        postcard::to_extend(head, &mut self.output).map_err(io::Error::other)?;
+        write_payload(&mut self.output)?;
 
         let len = u32::try_from(self.output.len() - start - LEN_BYTES).map_err(io::Error::other)?;
         self.output[start..start + LEN_BYTES].copy_from_slice(&len.to_be_bytes());

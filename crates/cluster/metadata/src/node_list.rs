@@ -17,7 +17,7 @@ const INLINE_CAPACITY: usize = 4;
 
 /// An ordered list of nodes that stores short lists inline.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct NodeList(SmallVec<[NodeId; INLINE_CAPACITY]>);
+pub struct NodeList(SmallVec<NodeId, INLINE_CAPACITY>);
 
 const _: () = assert!(size_of::<NodeList>() == size_of::<Vec<NodeId>>());
 
@@ -43,7 +43,7 @@ impl FromIterator<NodeId> for NodeList {
 
 impl From<&[NodeId]> for NodeList {
     fn from(nodes: &[NodeId]) -> NodeList {
-        NodeList(SmallVec::from_slice(nodes))
+        NodeList(SmallVec::from(nodes))
     }
 }
 

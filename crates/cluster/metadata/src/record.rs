@@ -444,7 +444,7 @@ impl MetadataRecord {
         let before = std::mem::take(bytes);
         // Encoding to memory cannot fail for the types in this enum: every length is known up
         // front.
-        *bytes = postcard::to_extend(self, before).unwrap_or_else(|error| {
+        *bytes = postcard::serialize_with_flavor(self, before).unwrap_or_else(|error| {
             unreachable!("a metadata record cannot be encoded: {error}");
         });
     }

@@ -280,9 +280,9 @@ impl Registry {
     pub(crate) fn write(&mut self, key: Key, value: Option<Value>) {
         let encoded = value
             .as_ref()
-            .map(|value| postcard::to_stdvec(value).unwrap_or_default());
+            .map(|value| postcard::to_vec(value).unwrap_or_default());
         self.pending_records
-            .push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
+            .push((postcard::to_vec(&key).unwrap_or_default(), encoded));
         assert!(
             self.apply(key, value),
             "a record's value has the kind of its key"

@@ -29,7 +29,7 @@ struct WaiterList {
 }
 
 /// Sorted by key.
-type Entries = SmallVec<[(WaiterKey, Waker); 1]>;
+type Entries = SmallVec<(WaiterKey, Waker), 1>;
 
 /// Identifies an entry of the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

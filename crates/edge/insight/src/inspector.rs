@@ -410,7 +410,7 @@ impl Inspector {
                 let granted = bytes_left.load(Relaxed).min(bytes_per_position);
                 let mut unused = granted;
                 let lag = self.measure_lag(id, offset, &mut unused).await;
-                _ = bytes_left.fetch_update(Relaxed, Relaxed, |bytes| {
+                _ = bytes_left.try_update(Relaxed, Relaxed, |bytes| {
                     Some(bytes.saturating_sub(granted - unused))
                 });
                 lag

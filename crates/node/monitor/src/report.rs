@@ -138,7 +138,7 @@ impl NodeReport {
     /// Handles [`GetReport`]: collects this node's report, and encodes it.
     pub async fn collect_encoded(broker: Arc<Broker>) -> Option<EncodedReport> {
         let report = NodeReport::collect(&broker).await?;
-        Some(EncodedReport(postcard::to_stdvec(&report).ok()?.into()))
+        Some(EncodedReport(postcard::to_vec(&report).ok()?.into()))
     }
 }
 

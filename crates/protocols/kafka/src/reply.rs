@@ -10,7 +10,7 @@ use crate::output::{Chunk, FileChunk};
 /// A complete response frame, as chunks for the send queue.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedResponse {
-    pub(crate) chunks: SmallVec<[Chunk; 1]>,
+    pub(crate) chunks: SmallVec<Chunk, 1>,
     pub(crate) close_after: Option<CloseAfter>,
 }
 

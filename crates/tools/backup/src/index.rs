@@ -298,7 +298,7 @@ impl Backup {
         password: Option<&str>,
     ) -> Result<(), BackupError> {
         secrets::require_password_for_secrets(records, password)?;
-        let mut bytes = postcard::to_stdvec(records).map_err(malformed)?;
+        let mut bytes = postcard::to_vec(records).map_err(malformed)?;
         self.encryption = password
             .map(|password| Encryption::encrypt(env, password, &mut bytes))
             .transpose()?;

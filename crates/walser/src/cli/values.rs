@@ -181,7 +181,7 @@ impl FromStr for Position {
         let midnight = || text.parse::<civil::Date>().ok().map(civil::DateTime::from);
         if let Some(local_time) = local_time.or_else(midnight) {
             return local_time
-                .to_zoned(local_time_zone()?)
+                .to_zoned_datetime(local_time_zone()?)
                 .map(|zoned| Position::Time(zoned.timestamp()))
                 .map_err(|error| error.to_string());
         }

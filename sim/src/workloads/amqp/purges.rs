@@ -59,7 +59,7 @@ async fn delete_if_empty(stream: ClientStream) -> Result<()> {
 }
 
 async fn run_queue_owner(clients: &'static Clients) {
-    for message_id in 1.. {
+    for message_id in 1..u64::MAX {
         if let Err(error) = purge_then_publish(clients, message_id).await {
             history::log(&format!("the owner of a queue tries again: {error:#}"));
         }

@@ -355,7 +355,7 @@ pub fn user_of_record(key: &[u8]) -> Option<&[u8]> {
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes)
+    postcard::serialize_with_flavor(value, bytes)
         .unwrap_or_else(|error| unreachable!("all lengths are known: {error}"))
 }
 

@@ -48,7 +48,7 @@ impl CompactionState {
         let clamp_to_end = |cleaned_end: i64| Some(cleaned_end.clamp(0, end.0.max(0)));
         let _ = self
             .cleaned_end
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, clamp_to_end);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, clamp_to_end);
         self.transaction_free_end.fetch_min(end.0, Ordering::AcqRel);
         self.removed_offsets.lock().remove(end..Offset::MAX);
     }

@@ -180,7 +180,7 @@ fn a_copy_of_a_compacted_log_survives_crashes_and_can_be_compacted() {
             sim.disk.crash(loss);
             let follower = Bench::on(sim, config());
             check_same(&leader, &follower, &format!("{bytes_max} after {loss:?}"));
-            sim = follower.sim.clone();
+            sim = follower.sim;
         }
         let follower = Bench::on(sim, config());
         let limit = Offset(follower.log.log_end().0 / 2);

@@ -202,7 +202,7 @@ fn a_syncer_does_not_start_without_all_its_threads() {
         let bench = Bench::new(LogConfig::default());
         let ended = Arc::new(Mutex::new(Vec::new()));
         let mut started = 0;
-        let without = Syncer::start_with(bench.dir.clone(), AtOnce, |name, work| {
+        let without = Syncer::start_with(bench.dir, AtOnce, |name, work| {
             if started == missing {
                 return Err(io::Error::from_raw_os_error(11));
             }

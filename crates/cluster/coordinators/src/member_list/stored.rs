@@ -46,12 +46,13 @@ pub(super) fn entry_record(
     value: &impl Serialize,
 ) -> CoordinatorRecord {
     CoordinatorRecord {
-        value: postcard::to_stdvec(value).ok(),
+        value: postcard::to_vec(value).ok(),
         ..entry_tombstone(group, entry)
     }
 }
 
 pub(super) fn entry_tombstone(group: &str, entry: &Entry) -> CoordinatorRecord {
-    let key = postcard::to_extend(&(group, entry), KEY_TYPE.to_vec()).unwrap_or_default();
+    let key =
+        postcard::serialize_with_flavor(&(group, entry), KEY_TYPE.to_vec()).unwrap_or_default();
     CoordinatorRecord { key, value: None }
 }

@@ -117,7 +117,7 @@ fn put_voters(membership: &Membership, bytes: &mut Vec<u8>) {
     put_sized(bytes, |bytes| {
         bytes.push(VOTERS_VERSION);
         // Serializing plain collections to memory cannot fail.
-        bytes.extend(postcard::to_stdvec(&voters).unwrap_or_default());
+        bytes.extend(postcard::to_vec(&voters).unwrap_or_default());
     });
 }
 

@@ -172,7 +172,7 @@ pub(crate) fn encode(sequence: u64, state: &IncarnationState) -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &VERSION.to_be_bytes(), &sequence.to_be_bytes()].concat();
     // Encoding to memory cannot fail for these types.
     put_sized(&mut bytes, |bytes| {
-        bytes.extend(postcard::to_stdvec(state).unwrap_or_default());
+        bytes.extend(postcard::to_vec(state).unwrap_or_default());
     });
     bytes.extend(crc32c(&bytes).to_be_bytes());
     bytes

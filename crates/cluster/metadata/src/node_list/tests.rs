@@ -8,8 +8,8 @@ fn serializes_like_a_vec() {
         let nodes: Vec<NodeId> = (0..count).map(NodeId).collect();
         let list: NodeList = nodes.iter().copied().collect();
         assert_eq!(*list, *nodes);
-        let bytes = postcard::to_stdvec(&nodes).unwrap();
-        assert_eq!(postcard::to_stdvec(&list).unwrap(), bytes);
+        let bytes = postcard::to_vec(&nodes).unwrap();
+        assert_eq!(postcard::to_vec(&list).unwrap(), bytes);
         assert_eq!(postcard::from_bytes::<NodeList>(&bytes).unwrap(), list);
     }
 }

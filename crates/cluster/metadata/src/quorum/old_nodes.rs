@@ -108,7 +108,7 @@ pub fn reject_old_node(message: &[u8]) -> Option<Vec<u8>> {
 
     // Those releases begin a quorum message with its format version.
     let is_quorum_message = matches!(message.first(), Some(1 | 2));
-    postcard::to_extend(REASON, vec![VERSION, REFUSED])
+    postcard::serialize_with_flavor(REASON, vec![VERSION, REFUSED])
         .ok()
         .filter(|_| is_quorum_message)
 }

@@ -93,7 +93,7 @@ pub(super) struct StreamPosition {
 
 impl Hello {
     pub fn encode(&self) -> io::Result<Vec<u8>> {
-        postcard::to_extend(self, OPEN_STREAM.to_vec()).map_err(io::Error::other)
+        postcard::serialize_with_flavor(self, OPEN_STREAM.to_vec()).map_err(io::Error::other)
     }
 }
 
@@ -196,7 +196,7 @@ pub fn encode_response_header(responses: &[FollowerResponse]) -> io::Result<Vec<
 fn encode_frame(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(256);
     frame.extend([0; LEN_BYTES]);
-    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
+    let mut frame = postcard::serialize_with_flavor(message, frame).map_err(io::Error::other)?;
 
     let len = u32::try_from(frame.len() - LEN_BYTES + following_bytes).map_err(io::Error::other)?;
     if let Some(length_prefix) = frame.first_chunk_mut() {

@@ -48,11 +48,11 @@ impl Proxy {
         let exceptions = Matcher::builder()
             .https("proxy")
             .no(setting("NO_PROXY").unwrap_or_default());
-        if exceptions.build().intercept(url).is_none() {
+        if exceptions.build_lossy().intercept(url).is_none() {
             return Ok(None);
         }
 
-        match Matcher::builder().https(proxy).build().intercept(url) {
+        match Matcher::builder().https(proxy).build_lossy().intercept(url) {
             Some(proxy) if proxy.uri().scheme_str() == Some("http") => Ok(Some(Proxy(proxy))),
             _ => Err("HTTPS_PROXY must be a URL such as http://proxy.example:3128".into()),
         }

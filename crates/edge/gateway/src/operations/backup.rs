@@ -87,7 +87,7 @@ impl Agent {
                 let image = broker.image();
                 let encoding = broker
                     .cold_reads()
-                    .run(move || postcard::to_extend(&image.to_records(), buffer));
+                    .run(move || postcard::serialize_with_flavor(&image.to_records(), buffer));
                 encoding.await.map_err(unavailable)?.map_err(unavailable)
             }
             BackupRequest::Pause { token, time_max } => {
@@ -106,7 +106,7 @@ impl Agent {
                     .await
                     .filter(|_| !broker.local_node().is_cut_off_from_quorum());
                 let paused = paused.ok_or_else(|| unavailable("The pause has ended early."))?;
-                postcard::to_extend(&paused, buffer).map_err(unavailable)
+                postcard::serialize_with_flavor(&paused, buffer).map_err(unavailable)
             }
             BackupRequest::Complete(time_ms) => broker
                 .replicas()
@@ -141,7 +141,7 @@ impl Agent {
                         is_from_earlier_backup,
                     )
                     .await?;
-                postcard::to_extend(&stored, buffer).map_err(unavailable)
+                postcard::serialize_with_flavor(&stored, buffer).map_err(unavailable)
             }
         }
     }

@@ -329,7 +329,7 @@ impl Tiers {
             return Ok(());
         }
 
-        let content = postcard::to_stdvec(&garbage)
+        let content = postcard::to_vec(&garbage)
             .map_err(|error| TieringError::Transient(error.to_string()))?;
         // Adds the format's magic and a checksum.
         let (content, crc) = seal::append_trailer(content, ANNOUNCEMENT_MAGIC);

@@ -65,7 +65,7 @@ struct PendingProduce {
     server: Arc<ServerState>,
     context: RequestContext,
     response: ProduceResponse,
-    pending: SmallVec<[PendingAck; 1]>,
+    pending: SmallVec<PendingAck, 1>,
     /// How long followers may take, as the client asked.
     timeout: Duration,
     /// Runs while records wait for followers.
@@ -230,7 +230,7 @@ struct Appender<'a> {
     schema_errors: &'a SchemaErrors,
     /// The node has lost contact to the metadata quorum.
     has_lost_quorum: bool,
-    pending: SmallVec<[PendingAck; 1]>,
+    pending: SmallVec<PendingAck, 1>,
 }
 
 impl Appender<'_> {

@@ -65,7 +65,7 @@ impl Changes {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![VERSION])
+    postcard::serialize_with_flavor(value, vec![VERSION])
         .unwrap_or_else(|error| unreachable!("every length is known, and a vector grows: {error}"))
 }
 

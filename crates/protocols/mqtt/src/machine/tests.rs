@@ -565,7 +565,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
         ),
     );
     // As on the way between nodes.
-    lab.ask(postcard::from_bytes(&postcard::to_stdvec(&saving.with_epochs()).unwrap()).unwrap());
+    lab.ask(postcard::from_bytes(&postcard::to_vec(&saving.with_epochs()).unwrap()).unwrap());
     lab.fail_over();
     lab.release(1, 60);
     lab.ask(Request::Join(
@@ -588,7 +588,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
     lab.scan(&[("a", Some("kept")), ("c", Some("new"))]);
     assert_eq!(lab.retained("#"), ["a=kept", "c=new"]);
     let reply = lab.ask(Request::Claim("c".into(), Box::new(claim(2, 60))).with_epochs());
-    let reply: Reply = postcard::from_bytes(&postcard::to_stdvec(&reply).unwrap()).unwrap();
+    let reply: Reply = postcard::from_bytes(&postcard::to_vec(&reply).unwrap()).unwrap();
     let Reply::Claimed(Some(resumed)) = reply.unwrap_envelope() else {
         panic!("not resumed")
     };

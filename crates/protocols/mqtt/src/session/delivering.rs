@@ -22,7 +22,7 @@ pub struct Delivery {
     /// The message. It may have expired.
     pub message: Arc<Message>,
     /// One for each subscription that matches the message.
-    pub copies: SmallVec<[CopyOptions; 1]>,
+    pub copies: SmallVec<CopyOptions, 1>,
     /// Where it comes from.
     pub origin: Origin,
 }

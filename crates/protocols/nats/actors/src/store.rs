@@ -212,7 +212,7 @@ impl ActorStore {
 fn encode_record(key: &Key, value: Option<&impl Serialize>) -> (Vec<u8>, Option<Vec<u8>>) {
     const INFALLIBLE: &str = "postcard encodes these types";
     (
-        postcard::to_stdvec(key).expect(INFALLIBLE),
-        value.map(|value| postcard::to_extend(value, vec![VERSION]).expect(INFALLIBLE)),
+        postcard::to_vec(key).expect(INFALLIBLE),
+        value.map(|value| postcard::serialize_with_flavor(value, vec![VERSION]).expect(INFALLIBLE)),
     )
 }

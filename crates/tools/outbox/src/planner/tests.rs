@@ -41,11 +41,11 @@ const PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(7), ProducerEpoch(0));
 #[test]
 fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
     for (partitions, blames) in [(1, false), (3, false), (3, true)] {
-        let all: Vec<QueuedRow> = (0..2_000)
+        let mut queue: Vec<QueuedRow> = (0..2_000)
             .map(|it| row(it, &(it % 50).to_string(), 100))
             .collect();
         let is_bad = |number: &i64| [333, 1_201].contains(number);
-        let mut queue = all.clone();
+
         let mut planner = BatchPlanner::default();
         let mut rounds = 0;
         let mut logs = HashMap::<i32, Vec<i64>>::new();

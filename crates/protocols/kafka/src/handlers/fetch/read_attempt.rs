@@ -29,7 +29,7 @@ pub(super) struct PartitionFetch {
     pub(super) log: Option<Arc<Partition>>,
     pub(super) fetched: Result<FetchResult, PartitionReadError>,
     /// The batches, once they are loaded.
-    pub(super) chunks: SmallVec<[Chunk; 1]>,
+    pub(super) chunks: SmallVec<Chunk, 1>,
     /// The follower from which the consumer should read instead.
     pub(super) preferred_replica: Option<NodeId>,
     /// Set while the partition's records are being downloaded from the bucket.

@@ -42,7 +42,7 @@ pub(crate) fn replication_chunks(
 /// Builds the records field of a response. Appends file regions to `file_chunks`, and refers to
 /// them by their index there. `None` if an index or a length does not fit into 32 bits.
 pub(super) fn to_records_field(
-    chunks: SmallVec<[Chunk; 1]>,
+    chunks: SmallVec<Chunk, 1>,
     file_chunks: &mut Vec<FileChunk>,
 ) -> Option<Records> {
     let mut pieces = Vec::with_capacity(chunks.len());

@@ -37,7 +37,7 @@ pub(super) struct TransactionEnrollment {
 /// admission.
 #[derive(Default)]
 pub(super) struct Admissions(
-    SmallVec<[(RequestPosition, Result<TransactionVerification, ErrorCode>); 1]>,
+    SmallVec<(RequestPosition, Result<TransactionVerification, ErrorCode>), 1>,
 );
 
 impl Admissions {

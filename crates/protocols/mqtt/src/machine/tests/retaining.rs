@@ -104,7 +104,7 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     lab.step(|shard, changes| shard.rewind(PARTITION, 0, 1, changes));
     lab.fail_over();
 
-    let sent = postcard::to_stdvec(
+    let sent = postcard::to_vec(
         &lab.ask(Request::wait_for_scan(Vec::new()))
             .with_source_topics(),
     )
@@ -113,7 +113,7 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
         postcard::from_bytes(&sent).unwrap(),
         Reply::Page(_)
     ));
-    let sent = postcard::to_stdvec(
+    let sent = postcard::to_vec(
         &lab.ask(Request::Branches(String::new()))
             .with_source_topics(),
     )

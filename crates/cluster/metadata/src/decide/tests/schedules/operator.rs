@@ -90,7 +90,7 @@ impl World {
 
     pub(super) fn force(&mut self, node: NodeId) {
         let Some(of) = self.any_led() else { return };
-        let extends = Some(node).filter(|_| self.chance(2));
+        let extends = self.chance(2).then_some(node);
         let choice = ForcedLeader {
             partition: of,
             leader: Some(node),
