@@ -28,10 +28,12 @@ FOLDERS = [
 # Tests need no types, so only ruff reads them.
 TESTS = [str(it.relative_to(COMPAT)) for pattern in ("test_*.py", "*/test_*.py") for it in COMPAT.glob(pattern)]
 # Fault tests record whatever a client raises.
-RUFF = ["check", "--quiet", "--no-cache", "--line-length=132", "--per-file-ignores=faults/chaos/**:BLE001"]
+RUFF = ["check", "--quiet", "--no-cache", "--target-version=py315", "--line-length=132",
+        "--per-file-ignores=faults/chaos/**:BLE001"]
 # The clients are not installed here, and the harness has no types.
 MYPY = ["--strict", "--ignore-missing-imports", "--follow-imports=silent", "--allow-untyped-calls", "--allow-subclassing-any",
-        "--no-namespace-packages", "--no-error-summary", "--exclude=/test_", f"--cache-dir={install.RUNS / 'mypy'}"]
+        "--python-version=3.15", "--no-namespace-packages", "--no-error-summary", "--exclude=/test_",
+        f"--cache-dir={install.RUNS / 'mypy'}"]
 
 
 def findings(program, *arguments):

@@ -18,7 +18,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The builds of actions/setup-python need a newer C library than this image has.
+      - run: micromamba create -y -p "$RUNNER_TEMP/python" -c conda-forge python=3.15 && ln -s "$RUNNER_TEMP/python/bin/python3" /usr/local/bin/python3
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: apt-get update -qq && apt-get install -y -qq python3-venv python3-dev default-jdk-headless maven
+      - run: apt-get update -qq && apt-get install -y -qq default-jdk-headless maven
       - run: .ci/run

@@ -10,6 +10,9 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: rustup toolchain install 1.95 --profile minimal --target aarch64-unknown-linux-gnu && rustup default 1.95
       - run: cargo xtask release --check --tag "$GITHUB_REF_NAME"
       # A person publishes the draft.

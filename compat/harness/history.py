@@ -6,14 +6,11 @@ gives up may leave one unacknowledged.
 
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Generic, NamedTuple, TypeVar
-
-# What tells a record from all others, such as its value.
-Id = TypeVar("Id", bound=Hashable)
+from typing import NamedTuple
 
 
-class Findings(NamedTuple, Generic[Id]):
-    """The records that break each rule."""
+class Findings[Id: Hashable](NamedTuple):
+    """The records that break each rule. An `Id` tells a record from all others, such as its value."""
 
     lost: list[Id]
     doubled: list[Id]
@@ -24,23 +21,23 @@ class Findings(NamedTuple, Generic[Id]):
     reordered: list[Id]
 
 
-def lost(owed: Iterable[Id], found: Iterable[Id]) -> list[Id]:
+def lost[Id: Hashable](owed: Iterable[Id], found: Iterable[Id]) -> list[Id]:
     """The owed records that were not found."""
     present = set(found)
     return [record for record in owed if record not in present]
 
 
-def doubled(found: Iterable[Id]) -> list[Id]:
+def doubled[Id: Hashable](found: Iterable[Id]) -> list[Id]:
     """The records that were found more than once."""
     return [record for record, count in Counter(found).items() if count > 1]
 
 
-def unexpected(allowed: Iterable[Id], found: Iterable[Id]) -> list[Id]:
+def unexpected[Id: Hashable](allowed: Iterable[Id], found: Iterable[Id]) -> list[Id]:
     """The found records that are not allowed, such as those that nobody sent. Lists each once."""
     return lost(dict.fromkeys(found), allowed)
 
 
-def reordered(ordered: Sequence[Id], found: Sequence[Id]) -> list[Id]:
+def reordered[Id: Hashable](ordered: Sequence[Id], found: Sequence[Id]) -> list[Id]:
     """The records whose first copy is out of place. Ignores those that only one side has."""
     common = set(ordered) & set(found)
     wanted_order = [record for record in ordered if record in common]
@@ -48,7 +45,7 @@ def reordered(ordered: Sequence[Id], found: Sequence[Id]) -> list[Id]:
     return [wanted for wanted, actual in zip(wanted_order, found_order, strict=False) if wanted != actual]
 
 
-def compare(acknowledged: Sequence[tuple[Id, Hashable]], stored: Sequence[tuple[Id, Hashable]]) -> Findings[Id]:
+def compare[Id: Hashable](acknowledged: Sequence[tuple[Id, Hashable]], stored: Sequence[tuple[Id, Hashable]]) -> Findings[Id]:
     """Takes records with their offsets, in the order of the acknowledgements and of the log. `None` is an unknown offset."""
     promised = [record for record, _ in acknowledged]
     found = [record for record, _ in stored]

@@ -3,7 +3,6 @@
 A program restarts itself with `rabbitmq.isolate`. pytest cannot restart, so it moves its thread instead, which needs root on Linux.
 """
 
-import ctypes
 import os
 import subprocess
 from collections.abc import Iterator
@@ -12,25 +11,16 @@ from unittest import mock
 
 from harness import install, ports, rabbitmq
 
-CLONE_NEWNET = 0x4000_0000
-
-
-def _system_call(name: str, *arguments: int) -> None:
-    """Python has `os.unshare` and `os.setns` only from 3.12 on."""
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, f"{name}: {os.strerror(code)}")
-
 
 @contextmanager
 def own_network() -> Iterator[None]:
     """Isolates this thread, and the threads and processes that it starts. Install programs before, and take ports afterwards."""
     install.need("ip", "iproute2")
     with open("/proc/thread-self/ns/net", "rb") as original:
-        _system_call("unshare", CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         try:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
             with ports.of_another_network(), mock.patch.dict(os.environ, {rabbitmq.ISOLATED: "1"}):
                 yield
         finally:
-            _system_call("setns", original.fileno(), CLONE_NEWNET)
+            os.setns(original, os.CLONE_NEWNET)

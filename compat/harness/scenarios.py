@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pika
 
@@ -70,16 +70,13 @@ class Scene:
         return method, properties, body
 
 
-S = TypeVar("S", bound=Scene)
-
-
 def expect_some(what: str, found: dict[str, Any], wanted: dict[str, Any]) -> None:
     """Compares the wanted keys. None stands for a missing key."""
     for key, value in wanted.items():
         expect(f"{key} of {what}", repr(found.get(key)), repr(value))
 
 
-def play(cases: dict[str, tuple[Callable[[S], None], Callable[[str, ExitStack], S]]]) -> None:
+def play[S: Scene](cases: dict[str, tuple[Callable[[S], None], Callable[[str, ExitStack], S]]]) -> None:
     """Takes each scenario and what makes its scene by name. Runs those that the arguments name, or all."""
     def line(name: str) -> str:
         (check, new_scene), failure = cases[name], ""

@@ -67,7 +67,7 @@ pub(crate) fn run(program: &str, arguments: &[String]) -> anyhow::Result<ExitCod
         .args(arguments)
         .current_dir(&root)
         .status()
-        .context("cannot start python3; install Python 3.11 or newer")?;
+        .context("cannot start python3; install Python 3.15 or newer")?;
 
     Ok(match status.code() {
         Some(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),

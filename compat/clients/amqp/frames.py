@@ -40,7 +40,7 @@ class Wire:
         self.socket = scene.cleanup.enter_context(socket.create_connection(("127.0.0.1", next(scene.ports)), WAIT_SECONDS))
         self.input, self.send = scene.cleanup.enter_context(self.socket.makefile("rb")), self.socket.sendall
 
-    def open(self, frame_max: int = 131_072, heartbeat: int = 0, capability: str = "") -> "Wire":
+    def open(self, frame_max: int = 131_072, heartbeat: int = 0, capability: str = "") -> Wire:
         """Logs in, and opens channel 1."""
         self.send(HEADER)
         self.start = self.wait(spec.Connection.Start)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from harness import brokers, environments
 
@@ -20,12 +20,11 @@ CLIENTS = environments.of("clients/http_api", "http")
 # Only a broken broker takes this long, even on a loaded machine.
 PATIENCE = 120
 
-T = TypeVar("T")
 # Name, id and data.
 Event = tuple[str, str, Any]
 
 
-def eventually(attempt: Callable[[], T]) -> T:
+def eventually[T](attempt: Callable[[], T]) -> T:
     """Repeats an attempt until its result is true."""
     deadline = time.monotonic() + PATIENCE
     while not (result := attempt()):
@@ -45,7 +44,7 @@ class Api:
         self.session = requests.Session()
         self.session.auth, self.session.verify, self.session.trust_env = auth, verify, False
 
-    def send(self, line: str, **options: Any) -> "requests.Response":
+    def send(self, line: str, **options: Any) -> requests.Response:
         """Sends `METHOD PATH`. A path without a leading slash is part of the API."""
         method, path = line.split(" ", 1)
         url = self.url + (path[1:] if path.startswith("/") else f"api/v1/{path}")
@@ -82,7 +81,7 @@ class Api:
         return stream
 
 
-def events(response: "requests.Response") -> Iterator[Event]:
+def events(response: requests.Response) -> Iterator[Event]:
     """The events of a response, without the idle ones."""
     assert response.ok, response.text
     deadline = time.monotonic() + PATIENCE

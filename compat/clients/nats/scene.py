@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import nats
 from nats.aio.client import Client as Connection
@@ -20,7 +20,6 @@ from nats.aio.msg import Msg
 from clients.nats.wire import Client, pub
 from harness.lab import PASSWORD, PATIENCE_SECONDS, Lab, expect, until
 
-T = TypeVar("T")
 Ports = dict[str, list[int]]
 Headers = dict[str, str]
 Handler = Callable[[Msg], Awaitable[None]]
@@ -37,7 +36,7 @@ def header(message: Msg, name: str) -> str | None:
     return (message.headers or {}).get(name)
 
 
-async def eventually(what: str, probe: Callable[[], T]) -> T:
+async def eventually[T](what: str, probe: Callable[[], T]) -> T:
     """Waits for a true result while the connections go on working."""
     end = time.monotonic() + PATIENCE_SECONDS
     while not (result := probe()):

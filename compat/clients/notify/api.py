@@ -60,19 +60,19 @@ class Client:
     headers: dict[str, str] = field(default_factory=dict)
     patience_seconds: float = 2 * PATIENCE_SECONDS
 
-    def at(self, node: int) -> "Client":
+    def at(self, node: int) -> Client:
         """The same client at one node only."""
         return replace(self, ports=[self.ports[node % len(self.ports)]])
 
-    def each(self) -> list["Client"]:
+    def each(self) -> list[Client]:
         """The same client at each node."""
         return [self.at(it) for it in range(len(self.ports))]
 
-    def with_token(self, token: str) -> "Client":
+    def with_token(self, token: str) -> Client:
         """The same client with a bearer token."""
         return replace(self, headers={"Authorization": f"Bearer {token}"})
 
-    def with_login(self, user: str, password: str = PASSWORD) -> "Client":
+    def with_login(self, user: str, password: str = PASSWORD) -> Client:
         """The same client with a login."""
         return replace(self, headers={"Authorization": f"Basic {b64encode(f'{user}:{password}'.encode()).decode()}"})
 

@@ -4,7 +4,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from clients.notify.api import Answer, Client, Json
@@ -12,8 +12,6 @@ from clients.notify.servers.outside import Outside
 from clients.notify.stream import Stream
 from harness.lab import Lab, expect, until
 
-T = TypeVar("T")
-R = TypeVar("R")
 # The template that a request names unless the scenario says otherwise.
 REMINDER = "reminder"
 LONG_TERM: Json = {"kind": "long_term", "category": "education"}
@@ -41,7 +39,7 @@ def pick(found: Json, *names: str) -> list[Any]:
     return [found[it] for it in names]
 
 
-def side_by_side(action: Callable[[T], R], inputs: Iterable[T], threads: int = 12) -> list[R]:
+def side_by_side[T, R](action: Callable[[T], R], inputs: Iterable[T], threads: int = 12) -> list[R]:
     """Runs an action for each input at the same time."""
     with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(action, inputs))
@@ -55,7 +53,7 @@ class Scene:
         self.anonymous = Client(lab.ports["http"], f"/apps/{name}")
         self.app = self.anonymous.with_login("admin") if lab.login else self.anonymous
 
-    def neighbour(self) -> "Scene":
+    def neighbour(self) -> Scene:
         """A second application on the same nodes. Its name begins with this one's."""
         return Scene(f"{self.name}-2", self.lab, self.outside, self.cleanup, self.seed)
 
@@ -70,7 +68,7 @@ class Scene:
         """Waits until a probe holds at each node."""
         until(f"{what} at all nodes", lambda: all(map(probe, self.app.each())))
 
-    def user(self, name: str = "ada", credits: int = 0) -> "User":
+    def user(self, name: str = "ada", credits: int = 0) -> User:
         """A user whose id no other scenario has, with so many consents to REMINDER."""
         user = User(self, f"{self.name}.{name}")
         for _ in range(credits):

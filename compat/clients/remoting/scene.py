@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from clients.remoting import frames
 from clients.remoting.bridge import PATIENCE_SECONDS, Bridge, Delivery, Draft, Listener, Receipt, Refused, Settings
@@ -14,7 +14,6 @@ from clients.remoting.sites import Site, Walser
 from harness import lab
 from harness.lab import expect
 
-T = TypeVar("T")
 QUEUES = 4
 # How long a scenario waits for what must not come.
 SILENCE_SECONDS = 1.5
@@ -22,7 +21,7 @@ JAVA = ("java5", "java4")
 NUMBERS = itertools.count()
 
 
-def until(what: str, probe: Callable[[], T]) -> T:
+def until[T](what: str, probe: Callable[[], T]) -> T:
     """Waits for a true result. Some intervals of the clients are 30 seconds, and cannot be set."""
     result: T = lab.until(what, probe, PATIENCE_SECONDS)
     return result

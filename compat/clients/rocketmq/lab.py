@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import confluent_kafka as kafka
 from confluent_kafka import admin
@@ -18,7 +18,6 @@ from harness import brokers, lab
 from harness.lab import expect
 
 __all__ = ["PATIENCE_SECONDS", "Lab", "expect", "now_ms", "until"]
-T = TypeVar("T")
 PATIENCE_SECONDS = int(os.environ.get("PATIENCE_SECONDS", "120"))
 SETTINGS = {
     "num.partitions": "3",
@@ -30,7 +29,7 @@ SETTINGS = {
 }
 
 
-def until(what: str, probe: Callable[[], T]) -> T:
+def until[T](what: str, probe: Callable[[], T]) -> T:
     """Waits for a true result."""
     result: T = lab.until(what, probe, PATIENCE_SECONDS)
     return result

@@ -54,7 +54,7 @@ class Http:
     user: str = ""
     password: str = PASSWORD
 
-    def of(self, user: str, password: str = PASSWORD) -> "Http":
+    def of(self, user: str, password: str = PASSWORD) -> Http:
         """The same client with another login."""
         return replace(self, user=user, password=password)
 

@@ -71,7 +71,7 @@ def faults(history: History, lives: Lives = lambda place, offset: None) -> Itera
     yield from _groups(history)
 
 
-def _final(history: History, place: int) -> "tuple[array[int], list[Fault]]":
+def _final(history: History, place: int) -> tuple[array[int], list[Fault]]:
     """The log of a place, and holes in it."""
     log: array[int] = array("q")
     found = []
@@ -92,7 +92,7 @@ def _final(history: History, place: int) -> "tuple[array[int], list[Fault]]":
     return log, found
 
 
-def _records(history: History, place: int, log: "array[int]", lives: Lives) -> Iterator[Fault]:
+def _records(history: History, place: int, log: array[int], lives: Lives) -> Iterator[Fault]:
     """Compares what was sent and acknowledged with the log."""
     at = {producer: array("q", [HOLE]) * len(times) for (producer, where), times in history.sent.items() if where == place}
     # producer -> its highest number so far, and the offset of that
@@ -140,7 +140,7 @@ def _records(history: History, place: int, log: "array[int]", lives: Lives) -> I
                         Id(producer, place, number))
 
 
-def _readers(history: History, logs: "dict[int, array[int]]") -> Iterator[Fault]:
+def _readers(history: History, logs: dict[int, array[int]]) -> Iterator[Fault]:
     """Compares what all readers saw with the log."""
     for reader, reads in sorted(history.reads.items()):
         if reader.startswith(AGAIN):

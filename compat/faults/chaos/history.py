@@ -154,7 +154,7 @@ class Required(NamedTuple):
     places: list[int]
 
 
-def _longs() -> "array[int]":
+def _longs() -> array[int]:
     return array("q")
 
 
@@ -164,9 +164,9 @@ class History:
 
     idempotent: dict[int, bool] = field(default_factory=dict)
     # (producer, place) -> for each number: when it was sent, the offset in its acknowledgement, and when that came.
-    sent: "dict[tuple[int, int], array[int]]" = field(default_factory=lambda: defaultdict(_longs))
-    acked: "dict[tuple[int, int], array[int]]" = field(default_factory=lambda: defaultdict(_longs))
-    acked_at: "dict[tuple[int, int], array[int]]" = field(default_factory=lambda: defaultdict(_longs))
+    sent: dict[tuple[int, int], array[int]] = field(default_factory=lambda: defaultdict(_longs))
+    acked: dict[tuple[int, int], array[int]] = field(default_factory=lambda: defaultdict(_longs))
+    acked_at: dict[tuple[int, int], array[int]] = field(default_factory=lambda: defaultdict(_longs))
     # (producer, place, number)
     refused: set[tuple[int, int, int]] = field(default_factory=set)
     # reader -> place -> in the order of reading
@@ -225,7 +225,7 @@ class History:
         elif kind not in ("unknown", "client"):
             raise ValueError(f"an event of an unknown kind: {line}")
 
-    def add_all(self, lines: Iterable[str]) -> "History":
+    def add_all(self, lines: Iterable[str]) -> History:
         """Adds the events of many lines."""
         for line in lines:
             self.add(line)

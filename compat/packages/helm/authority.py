@@ -12,7 +12,9 @@ USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
 def create(folder: Path) -> dict[str, bytes]:
     """The content of a secret for `tls.authoritySecret`."""
     install.need("openssl", "openssl")
-    output_of(*NEW_KEY, "-subj", "/CN=Company", "-keyout", folder / "ca.key", "-out", folder / "ca.crt")
+    # Python's clients refuse an authority without a key usage.
+    output_of(*NEW_KEY, "-subj", "/CN=Company", "-addext", "keyUsage=critical,keyCertSign",
+              "-keyout", folder / "ca.key", "-out", folder / "ca.crt")
     return {"tls.key": (folder / "ca.key").read_bytes(), "tls.crt": (folder / "ca.crt").read_bytes()}
 
 

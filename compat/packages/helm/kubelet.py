@@ -73,7 +73,7 @@ class Kubelet:
 
         threading.Thread(target=guarded, daemon=True).start()
 
-    def nodes(self) -> dict[str, "Pod"]:
+    def nodes(self) -> dict[str, Pod]:
         """The pods of Walser's nodes that still exist, by name."""
         return {it.name: it for it in list(self.pods.values()) if it.is_node and not it.is_gone}
 

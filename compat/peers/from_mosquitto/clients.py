@@ -64,7 +64,7 @@ class Device:
         """Subscribes with one packet."""
         return [it.value for it in self.answer(self.client.subscribe([(it, qos) for it in filters])[1]) or ()]
 
-    def subscribe(self, *filters: str, qos: int = 1) -> "Device":
+    def subscribe(self, *filters: str, qos: int = 1) -> Device:
         """All have to be granted."""
         expect(f"the codes of {self.name} for {filters}", self.codes(*filters, qos=qos), [qos] * len(filters))
         return self

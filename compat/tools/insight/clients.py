@@ -33,7 +33,7 @@ class Device:
         self.client.loop_start()
         until(f"the connection of {name}", self.client.is_connected)
 
-    def subscribe(self, text: str, qos: int = 1) -> "Device":
+    def subscribe(self, text: str, qos: int = 1) -> Device:
         """Waits for the answer."""
         packet = self.client.subscribe(text, qos)[1]
         until(f"the subscription to {text}", lambda: packet in self.granted)

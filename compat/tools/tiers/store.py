@@ -79,7 +79,7 @@ class Request(NamedTuple):
     method: str
     path: str
     headers: dict[str, str]
-    send: Callable[[], "Answer"]
+    send: Callable[[], Answer]
 
 
 # Without an answer, the proxy closes the connection.

@@ -1,7 +1,5 @@
 """One broker as a child process. It reads the addresses from what `walser start` prints."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import shutil
@@ -12,7 +10,7 @@ import time
 import weakref
 from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 # For each protocol: its setting, and the first word of the line with its address.
 _PROTOCOLS = {
@@ -134,7 +132,7 @@ class Broker:
         self._last_log = self.log()
         self._end()
 
-    def __enter__(self) -> Broker:  # noqa: PYI034 - typing.Self needs Python 3.11
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,7 +1,5 @@
 """Makes a message take effect once, by storing its id in the transaction of the effect."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import sys
@@ -110,7 +108,7 @@ class Inbox:
         """An id that is committed before its effect would lose the message in a crash, and so would a wrong "no"."""
         it = self._connection
         if self._is_sqlite:
-            is_alone = not it.in_transaction and (it.isolation_level is None or getattr(it, "autocommit", None) is True)
+            is_alone = not it.in_transaction and (it.isolation_level is None or it.autocommit is True)
         else:
             is_alone = it.autocommit and it.info.transaction_status == 0
         if is_alone:

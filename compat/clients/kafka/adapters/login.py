@@ -27,8 +27,6 @@ def python(bootstrap: str) -> dict[str, object]:
     if bootstrap != ADDRESS:
         return arguments
     context = ssl.create_default_context(cafile=os.environ["COMPAT_CA"])
-    # The default from Python 3.13 on.
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
     if own := os.environ.get("COMPAT_CERT"):
         context.load_cert_chain(own)
         return arguments | {"security_protocol": "SSL", "ssl_context": context}

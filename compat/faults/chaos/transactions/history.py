@@ -55,7 +55,7 @@ class History:
     # partition -> last stable offset, end
     stable: dict[str, tuple[int, int]] = field(default_factory=dict)
 
-    def add_all(self, lines: Iterable[str]) -> "History":
+    def add_all(self, lines: Iterable[str]) -> History:
         """Adds the events of many lines."""
         for line in lines:
             _, kind, *fields = map(sys.intern, line.split())
