@@ -114,8 +114,6 @@ enum StartMode {
     Lead {
         /// Whether the files are new.
         is_new: bool,
-        /// Whether it still leads, according to its last vote.
-        was_leader: bool,
     },
     /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was
     /// made, and lead if none calls.

@@ -126,8 +126,13 @@ fn take_voters(cursor: &mut Cursor<'_>) -> Result<Membership, String> {
     let bytes = cursor.length_prefixed().ok_or("voter set is truncated")?;
     match bytes.split_first() {
         Some((&VOTERS_VERSION, body)) => {
-            let voters: Voters = postcard::from_bytes(body).map_err(|error| error.to_string())?;
-            Ok(Membership::new(voters.configs, voters.nodes))
+            let Voters { configs, mut nodes } =
+                postcard::from_bytes(body).map_err(|error| error.to_string())?;
+            // The format allows a voter without an address, which openraft refuses.
+            for voter in configs.iter().flatten() {
+                nodes.entry(*voter).or_default();
+            }
+            Membership::new(configs, nodes).map_err(|error| error.to_string())
         }
         Some((version, _)) => Err(format!("voter set of unknown format version {version}")),
         None => Err("voter set without a format version".to_owned()),
@@ -136,7 +141,7 @@ fn take_voters(cursor: &mut Cursor<'_>) -> Result<Membership, String> {
 
 pub(crate) fn put_log_id(id: Option<&LogId>, bytes: &mut Vec<u8>) {
     bytes.push(u8::from(id.is_some()));
-    let id = id.copied().unwrap_or_default();
+    let id = id.copied().unwrap_or(log_id(0, NodeId(0), 0));
     bytes.extend(id.leader_id.term.to_be_bytes());
     bytes.extend(id.leader_id.node_id.0.to_be_bytes());
     bytes.extend(id.index.to_be_bytes());

@@ -1,8 +1,10 @@
 //! openraft's log storage: entries are kept in memory, and the writer thread makes them durable.
 //!
 //! Memory holds all entries since the last snapshot; the snapshot settings in `limits` bound them.
-//! Files are read only at start. Entries are readable as soon as `append` returns, and durable once
-//! its callback runs.
+//! Files are read only at start.
+//!
+//! `append` returns only once its entries are durable, although openraft allows it earlier.
+//! openraft would then send, replay and record as committed an entry that this node can still lose.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -11,8 +13,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::entry::records_len;
@@ -21,7 +23,7 @@ use super::segment::{self, RollReason};
 use super::writer::{Frame, Writer, WriterCommand};
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
-use crate::quorum::types::{Entry, LogId, StorageError, Types, Vote};
+use crate::quorum::types::{Entry, LogId, Types, Vote};
 use crate::record::MetadataRecord;
 
 /// The log store; clones share its state.
@@ -29,7 +31,6 @@ use crate::record::MetadataRecord;
 pub(crate) struct LogStore {
     writer: Writer,
     state: Arc<Mutex<MemoryLog>>,
-    vote: Option<Vote>,
     /// The newest entry that was known to be committed when the node started.
     committed: Option<LogId>,
     /// Bytes appended since the counter was last reset.
@@ -41,6 +42,7 @@ pub(crate) struct LogStore {
 /// The in-memory log. Its lock is held only briefly, never during I/O.
 #[derive(Debug)]
 struct MemoryLog {
+    vote: Option<Vote>,
     purged: Option<LogId>,
     /// Entries with consecutive indexes.
     entries: VecDeque<Entry>,
@@ -52,6 +54,14 @@ impl MemoryLog {
             .back()
             .map(|entry| entry.log_id)
             .or(self.purged)
+    }
+
+    /// Whether `node` has both the vote and the last entry.
+    fn was_last_leader(&self, node: NodeId) -> bool {
+        self.vote.is_some_and(|vote| vote.leader_id.node_id == node)
+            && self
+                .last_log_id()
+                .is_some_and(|last| last.leader_id.node_id == node)
     }
 
     /// The number of entries before `index`.
@@ -76,28 +86,38 @@ impl LogStore {
         is_alone: Arc<AtomicBool>,
     ) -> LogStore {
         let state = MemoryLog {
+            vote,
             purged: recovered.purged,
             entries: recovered.entries,
         };
         LogStore {
             writer,
             state: Arc::new(Mutex::new(state)),
-            vote,
             committed,
             bytes_since_snapshot,
             is_alone,
         }
     }
 
-    /// Keeps openraft from resuming as leader without an election. The directory may be an old
-    /// copy, and the node would give its new entries the ids of those that it has lost.
+    /// Keeps the node from reporting itself as the leader of its stored vote. The directory may be
+    /// an old copy, so only an election may make it lead again.
     pub(crate) fn forget_leadership(&mut self, node: NodeId) {
-        if let Some(vote) = self
-            .vote
-            .as_mut()
-            .filter(|vote| vote.leader_id.node_id == node)
+        if let Some(vote) = &mut self.state.lock().vote
+            && vote.leader_id.node_id == node
         {
             vote.committed = false;
+        }
+    }
+
+    /// Drops the log if the snapshot that ends with `snapshot_end` is newer than all of it.
+    ///
+    /// A crash during the installation of a snapshot can leave entries of an earlier term that
+    /// reach past it. openraft takes those for damage, and would not start.
+    pub(crate) async fn purge_superseded(&mut self, snapshot_end: Option<LogId>) -> io::Result<()> {
+        let log_end = self.state.lock().last_log_id();
+        match snapshot_end {
+            Some(upto) if log_end < snapshot_end => self.purge(upto).await,
+            _ => Ok(()),
         }
     }
 }
@@ -114,15 +134,11 @@ fn is_rewritten_on_start(entry: &Entry) -> bool {
     }
 }
 
-fn log_write_error(error: &io::Error) -> StorageError {
-    StorageIOError::write_logs(error).into()
-}
-
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let state = self.state.lock();
         let start = match range.start_bound() {
             Bound::Included(index) => state.count_before(*index),
@@ -143,13 +159,13 @@ impl RaftLogReader<Types> for LogStore {
             .collect())
     }
 
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.state.lock().vote)
+    }
+
     /// Returns the entries with indexes from `start` up to `end`, which is excluded: at least one,
     /// and about as many as fit into a message to another node.
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.try_get_log_entries(start..end).await?;
         let mut bytes = 0;
         let fitting = entries.iter().take_while(|entry| {
@@ -168,7 +184,7 @@ impl RaftLogReader<Types> for LogStore {
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.state.lock();
         Ok(LogState {
             last_purged_log_id: state.purged,
@@ -180,52 +196,47 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
-        self.writer
-            .run(|done| WriterCommand::Vote { vote, done })
-            .await
-            .map_err(|error| StorageIOError::<NodeId>::write_vote(&error))?;
-        self.vote = Some(vote);
+        // A node that is alone elects itself again at each start, and promises nobody anything.
+        let is_reelection = self.is_alone.load(Ordering::Acquire)
+            && self.state.lock().was_last_leader(vote.leader_id.node_id);
+        if is_reelection {
+            self.writer.send(WriterCommand::DeferVote { vote })?;
+        } else {
+            self.writer
+                .run(|done| WriterCommand::Vote { vote, done })
+                .await?;
+        }
+        self.state.lock().vote = Some(vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.vote)
-    }
-
     /// Records the commit index, without waiting for the write.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.committed = committed;
         // A single-node cluster commits its whole log at every start.
         if let Some(id) = committed
             && !self.is_alone.load(Ordering::Acquire)
         {
-            self.writer
-                .send(WriterCommand::Committed { id })
-                .map_err(|error| log_write_error(&error))?;
+            self.writer.send(WriterCommand::Committed { id })?;
         }
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.committed)
     }
 
-    /// Adds entries to the in-memory log, and queues them for the writer thread, which runs
-    /// `callback` once they are durable.
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError>
+    /// Adds entries to the in-memory log, and waits until the writer thread has made them durable.
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let Some(last) = entries.last().map(|entry| entry.log_id) else {
-            callback.log_io_completed(Ok(()));
+            callback.io_completed(Ok(()));
             return Ok(());
         };
 
@@ -244,8 +255,8 @@ impl RaftLogStorage<Types> for LogStore {
 
         // A single node may delay such entries on a full disk, because its next start writes them
         // again.
-        let is_renewed =
-            self.is_alone.load(Ordering::Acquire) && entries.iter().all(is_rewritten_on_start);
+        let is_alone = self.is_alone.load(Ordering::Acquire);
+        let is_renewed = is_alone && entries.iter().all(is_rewritten_on_start);
         self.bytes_since_snapshot.fetch_add(
             u64::try_from(bytes.len()).unwrap_or(u64::MAX),
             Ordering::Relaxed,
@@ -260,22 +271,23 @@ impl RaftLogStorage<Types> for LogStore {
             bytes,
             previous,
             last,
+            is_alone,
             is_rewritten_on_start: is_renewed,
         };
         self.writer
-            .send(WriterCommand::Append {
-                frame,
-                done: callback,
-            })
-            .map_err(|error| log_write_error(&error))
+            .run(|done| WriterCommand::Append { frame, done })
+            .await?;
+        callback.io_completed(Ok(()));
+        Ok(())
     }
 
-    /// Drops the entries from `from` on. On disk this starts a new segment, so that no durable byte
-    /// is overwritten.
-    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
+    /// Drops the entries after `last_retained`. On disk this starts a new segment, so that no
+    /// durable byte is overwritten.
+    async fn truncate_after(&mut self, last_retained: Option<LogId>) -> io::Result<()> {
         let previous = {
             let mut state = self.state.lock();
-            let retained_count = state.count_before(from.index);
+            let retained_count =
+                last_retained.map_or(0, |last| state.count_before(last.index.saturating_add(1)));
             if retained_count == state.entries.len() {
                 return Ok(());
             }
@@ -289,12 +301,11 @@ impl RaftLogStorage<Types> for LogStore {
                 done,
             })
             .await
-            .map_err(|error| log_write_error(&error))
     }
 
     /// Drops the entries up to `upto`, which a snapshot covers. If the snapshot reaches past the
     /// log's end, the log continues in a new segment.
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let needs_new_segment = {
             let mut state = self.state.lock();
             // After a crash while a snapshot was installed, entries of an earlier term can reach
@@ -326,12 +337,10 @@ impl RaftLogStorage<Types> for LogStore {
                     previous,
                     done,
                 })
-                .await
-                .map_err(|error| log_write_error(&error))?;
+                .await?;
         }
         self.writer
             .run(|done| WriterCommand::Purge { upto, done })
             .await
-            .map_err(|error| log_write_error(&error))
     }
 }

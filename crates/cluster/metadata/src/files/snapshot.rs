@@ -114,7 +114,6 @@ fn meta_of(last: Option<LogId>, voters: StoredMembership) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: last,
         last_membership: voters,
-        snapshot_id: last.map_or_else(|| "0".to_owned(), |last| last.to_string()),
     }
 }
 

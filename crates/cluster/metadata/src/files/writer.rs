@@ -11,6 +11,11 @@
 //! not start on a full disk. They complete at once, stay in memory, and are written before anything
 //! else. A crash before that loses them, and the next start creates them again. With other nodes,
 //! which would keep what this one lost, they wait like any other.
+//!
+//! A node that is alone also begins a new term at each start. Its vote is written before the next
+//! entry. The vote needs a new file, so a full disk may have room only for the entry. The entry
+//! then goes first, because it may be the one that frees space, and the vote follows when there is
+//! room.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -22,7 +27,6 @@ use std::time::Duration;
 
 use env::disk::{Disk, File, OpenMode};
 use env::thread::{Receiver, Sender, Thread, channel};
-use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
 use super::committed::CommittedFile;
@@ -32,17 +36,14 @@ use super::preallocation::{PREALLOCATED_BYTES, Preallocator, ReservedSpace};
 use super::recovery::Segment;
 use super::segment::{self, Header, RollReason};
 use super::vote;
-use crate::quorum::types::{LogId, Types, Vote};
+use crate::quorum::types::{LogId, Vote};
 
 /// Receives the result of a job.
 pub(crate) type Done = oneshot::Sender<io::Result<()>>;
 
 pub(crate) enum WriterCommand {
     /// Write one frame.
-    Append {
-        frame: Frame,
-        done: LogFlushed<Types>,
-    },
+    Append { frame: Frame, done: Done },
     /// Allocate this much space for future entries, or as much as there is.
     Preallocate { bytes: u64, done: Done },
     /// Start a new segment that continues after `previous`.
@@ -55,6 +56,8 @@ pub(crate) enum WriterCommand {
     Purge { upto: LogId, done: Done },
     /// Store the vote.
     Vote { vote: Vote, done: Done },
+    /// Store the vote of a node that is alone before the next frame, or once there is room.
+    DeferVote { vote: Vote },
     /// Record that the log is committed up to this entry.
     Committed { id: LogId },
     /// Reply and stop the thread.
@@ -69,6 +72,8 @@ pub(crate) struct Frame {
     pub(crate) previous: Option<LogId>,
     /// Its last entry.
     pub(crate) last: LogId,
+    /// Whether no other node is or was a member, also after these entries.
+    pub(crate) is_alone: bool,
     /// Whether the next start writes all of these entries again, and no other node has them.
     pub(crate) is_rewritten_on_start: bool,
 }
@@ -138,6 +143,7 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
             preallocator: Preallocator::new(reserved_space),
             has_partial_frame: false,
             deferred_frames: VecDeque::new(),
+            deferred_vote: None,
             stopping,
             failure: None,
         };
@@ -158,6 +164,8 @@ struct WriterThread {
     has_partial_frame: bool,
     /// Frames that were acknowledged but not written, because the disk is full.
     deferred_frames: VecDeque<Frame>,
+    /// A vote that was acknowledged but not written.
+    deferred_vote: Option<Vote>,
     /// Whether the quorum is stopping, so that jobs no longer wait for disk space.
     stopping: Arc<AtomicBool>,
     /// The reason of the first failure. Once it is set, nothing more is written.
@@ -171,9 +179,11 @@ const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WriterThread {
     /// Waits for the next command to the writer thread; `None` once all senders are gone.
-    /// Meanwhile, keeps retrying the appends that were deferred on a full disk.
+    /// Meanwhile, keeps retrying the writes that were deferred on a full disk.
     fn next_command(&mut self, queue: &Receiver<WriterCommand>) -> Option<WriterCommand> {
-        while !self.deferred_frames.is_empty() && self.failure.is_none() {
+        while (!self.deferred_frames.is_empty() || self.deferred_vote.is_some())
+            && self.failure.is_none()
+        {
             match queue.recv_timeout(DEFERRED_RETRY_INTERVAL) {
                 Ok(command) => return Some(command),
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -193,9 +203,8 @@ impl WriterThread {
         while let Some(command) = self.next_command(queue) {
             match command {
                 WriterCommand::Append { frame, done } => {
-                    done.log_io_completed(
-                        self.run_unless_failed(|writer| writer.write_or_defer(frame)),
-                    );
+                    let _ =
+                        done.send(self.run_unless_failed(|writer| writer.write_or_defer(frame)));
                 }
                 WriterCommand::Preallocate { bytes, done } => {
                     let _ = done
@@ -219,13 +228,11 @@ impl WriterThread {
                 }
                 WriterCommand::Vote { vote, done } => {
                     let result = self.run_unless_failed(|writer| {
-                        writer.retry_while_disk_full(|writer| {
-                            vote::write(&*writer.files.disk, &writer.files.dir, &vote)
-                                .map_err(FileError::into_io)
-                        })
+                        writer.retry_while_disk_full(|writer| writer.write_vote(&vote))
                     });
                     let _ = done.send(result);
                 }
+                WriterCommand::DeferVote { vote } => self.deferred_vote = Some(vote),
                 WriterCommand::Committed { id } => {
                     if self.failure.is_none() {
                         self.committed.put(&*self.files.disk, &self.files.dir, &id);
@@ -293,9 +300,22 @@ impl WriterThread {
         }
     }
 
-    /// Writes the frames that were deferred on a full disk, in order. Those that cannot be written
-    /// stay deferred.
+    /// Replaces the stored vote, and any deferred one.
+    fn write_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        vote::write(&*self.files.disk, &self.files.dir, vote).map_err(FileError::into_io)?;
+        self.deferred_vote = None;
+        Ok(())
+    }
+
+    /// Writes the deferred vote if there is room, and then the frames that were deferred on a full
+    /// disk, in order. What cannot be written stays deferred.
     fn write_deferred(&mut self) -> io::Result<()> {
+        if let Some(vote) = self.deferred_vote
+            && let Err(error) = self.write_vote(&vote)
+            && !is_disk_full(&error)
+        {
+            return Err(error);
+        }
         while let Some(frame) = self.deferred_frames.pop_front() {
             if let Err(error) = self.append(&frame) {
                 self.deferred_frames.push_front(frame);
@@ -351,6 +371,11 @@ impl WriterThread {
     /// Writes and syncs the entries of one append, in a new segment if the newest one is full. Then
     /// renews the preallocated space.
     fn append(&mut self, frame: &Frame) -> io::Result<()> {
+        // With other members, a log that is ahead of the vote counts as damage.
+        if let Some(vote) = self.deferred_vote.filter(|_| !frame.is_alone) {
+            self.write_vote(&vote)?;
+        }
+
         let frame_len = u64::try_from(frame.bytes.len()).unwrap_or(u64::MAX);
         let is_segment_full =
             self.files.segments.back().is_none_or(|newest| {

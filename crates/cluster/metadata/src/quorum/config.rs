@@ -7,10 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft::SnapshotPolicy;
+use openraft::{SnapshotPolicy, StepDownPolicy};
 
 use super::clocks::ClusterClock;
-use super::contact::LEADER_LEASE;
 use super::error::QuorumError;
 use crate::decide::defaults::ControllerDefaults;
 use crate::limits::{
@@ -73,22 +72,43 @@ impl Default for QuorumConfig {
     }
 }
 
-/// openraft repeats a request after this time. Requests have limits of their own that are much
-/// shorter ([`super::network`]), so this only has to be long. Its disabled tick runs at the same
-/// pace.
+/// The time after which openraft counts a request as late. Requests have limits of their own that
+/// are much shorter ([`super::network`]), so this only has to be long.
 const NEVER_MS: u64 = 3_600_000;
+
+/// openraft's leader lease, which it takes from the election timeout: a century.
+///
+/// Its leader refuses entries unless a majority has answered a request that is younger than the
+/// lease. Pings do not count for that, so a short lease would stop an idle leader, and one with
+/// slow links for good. Voters keep the short [`super::contact::LEADER_LEASE`] themselves
+/// ([`super::handlers`]). No read may rely on openraft's lease.
+const ENDLESS_LEASE_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 /// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats
 /// and elections itself.
 pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, QuorumError> {
-    let validated = openraft::Config {
+    openraft::Config {
         cluster_name: "metadata".to_owned(),
         heartbeat_interval: NEVER_MS,
-        election_timeout_min: 2 * NEVER_MS,
-        election_timeout_max: 3 * NEVER_MS,
+        // openraft draws its timeout from this range with a generator that is not `env`'s. The
+        // range has one value, so the draw decides nothing.
+        election_timeout_min: ENDLESS_LEASE_MS - 1,
+        election_timeout_max: ENDLESS_LEASE_MS,
         enable_tick: false,
         enable_heartbeat: false,
         enable_elect: false,
+        // The quorum has its own pre-vote, which knows about pings and old data directories.
+        enable_pre_vote: Some(false),
+        // A former leader would stand at its start, without a pre-vote and even with an old data
+        // directory.
+        enable_leader_restore: Some(false),
+        // A leader never removes itself from the members, and nodes have no message that hands the
+        // leadership over.
+        removed_leader_step_down: StepDownPolicy::Never,
+        // A node that lost its disk comes back with a shorter log, which the leader has to accept.
+        allow_log_reversion: Some(true),
+        // One append is one frame. Merged appends could exceed the largest frame that can be read.
+        max_append_entries: Some(1),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
         max_in_snapshot_log_to_keep: config.entries_behind_snapshot,
         ..openraft::Config::default()
@@ -96,14 +116,5 @@ pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, Quo
     .validate()
     .map_err(|error| QuorumError::Open {
         reason: error.to_string(),
-    })?;
-    // openraft takes the election timeout as the time for which a voter rejects other candidates,
-    // so it has to be short. It is set after the validation, which demands a value above the
-    // heartbeat interval.
-    let lease_ms = u64::try_from(LEADER_LEASE.as_millis()).unwrap_or(NEVER_MS);
-    Ok(openraft::Config {
-        election_timeout_min: lease_ms - 1,
-        election_timeout_max: lease_ms,
-        ..validated
     })
 }

@@ -42,10 +42,8 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The silence of the leader after which a voter supports another one.
 pub(super) const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// openraft's voters refuse other candidates for this long after the last message with entries.
-/// Whether an election is due has been settled with them before, so this can be short. It is also
-/// how long openraft waits for the answer to a vote request, which the voter has stored by then
-/// ([`super::follow`]).
+/// Voters refuse other candidates for this long after the last message with entries. Whether an
+/// election is due has been settled with them before, so this can be short.
 pub(super) const LEADER_LEASE: Duration = Duration::from_millis(120);
 
 /// The time without contact after which a node sends its clients away. An election is over long
@@ -254,6 +252,11 @@ impl Contact {
         self.last_append_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
+    /// Whether this voter still refuses other candidates, see [`LEADER_LEASE`].
+    pub(super) fn is_within_leader_lease(&self) -> bool {
+        self.now_ms() <= self.last_append_ms.load(Ordering::Relaxed) + ms(LEADER_LEASE)
+    }
+
     /// How long voters still refuse other candidates, see [`LEADER_LEASE`].
     pub(super) fn remaining_leader_lease(&self) -> Duration {
         let end = self.last_append_ms.load(Ordering::Relaxed) + ms(LEADER_LEASE);
@@ -334,6 +337,18 @@ mod tests {
         check(1_001, false);
         check(200, true);
         assert!(!contact.is_confirmed(WireVote { term: 3, ..vote }));
+    }
+
+    #[test]
+    fn the_leader_lease_ends_before_a_candidate_stops_waiting() {
+        let sim = Sim::new(1);
+        let contact = Contact::new(sim.clock.clone(), false);
+        sim.clock.advance(Duration::from_secs(1));
+        contact.record_append();
+        sim.clock.advance(LEADER_LEASE);
+        assert!(contact.is_within_leader_lease());
+        sim.clock.advance(contact.remaining_leader_lease());
+        assert!(!contact.is_within_leader_lease());
     }
 
     #[test]

@@ -22,13 +22,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, Fatal, RaftError};
+use openraft::ReadPolicy;
+use openraft::errors::{ClientWriteError, Fatal, ForwardReason, RaftError};
+use openraft::raft::ClientWriteResponse;
+use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::mpsc;
 
 use super::contact::LEADER_TIMEOUT;
 use super::error::QuorumError;
 use super::node::{Node, Submission};
-use super::types::{Applied, Batch};
+use super::types::{Applied, Batch, Types};
 use crate::decide::decide;
 use crate::files::writer::{Writer, WriterCommand};
 use crate::files::{entry, preallocation};
@@ -48,6 +51,9 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an entry may stay undecided after its leader lost the majority.
 const MAJORITY_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a new leader tries to propose an entry, until a majority has answered it.
+const FIRST_ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why operations were not carried out.
 pub(super) enum AttemptError {
@@ -356,8 +362,11 @@ impl Controller {
         if self.node.is_only_voter() {
             return Ok(Applied::Nothing);
         }
+        // openraft does not repeat a lost heartbeat, and by default waits for its endless lease.
+        let read_index =
+            LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(LEADER_TIMEOUT);
         let result = tokio::select! {
-            result = self.node.raft.ensure_linearizable() => result,
+            result = self.node.raft.ensure_linearizable(read_index) => result,
             () = self.wait_for_majority_loss() => {
                 return Err(AttemptError::Retriable("no majority answers the leader".to_owned()));
             }
@@ -380,7 +389,7 @@ impl Controller {
             })
         };
         let result = tokio::select! {
-            result = self.node.raft.client_write(batch) => result,
+            result = self.propose(batch) => result,
             () = self.wait_for_majority_loss() => {
                 return Err(unconfirmed("the leader lost the majority of the voters meanwhile"));
             }
@@ -388,25 +397,44 @@ impl Controller {
 
         match result {
             Ok(response) => Ok(response.data),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
-                if reached_log.is_set() =>
-            {
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(unconfirmed("another leader was elected meanwhile"))
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(
                 AttemptError::Retriable("this node no longer leads".to_owned()),
             ),
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-                Err(AttemptError::Final(QuorumError::Storage {
-                    reason: error.to_string(),
-                }))
-            }
+            Err(RaftError::APIError(
+                error @ (ClientWriteError::ChangeMembershipError(_)
+                | ClientWriteError::PreconditionFailed(_)),
+            )) => Err(AttemptError::Final(QuorumError::Storage {
+                reason: error.to_string(),
+            })),
             Err(RaftError::Fatal(Fatal::Stopped))
                 if reached_log.is_set() && !self.node.is_only_voter() =>
             {
                 Err(unconfirmed("the leader stopped meanwhile"))
             }
             Err(RaftError::Fatal(fatal)) => Err(AttemptError::Final(fatal.into())),
+        }
+    }
+
+    /// Hands a batch to openraft, and waits for its result.
+    ///
+    /// openraft refuses entries until a majority has answered a new leader's first append. This
+    /// waits for that, because a refusal would delay the fencing of the old leader.
+    async fn propose(
+        &self,
+        batch: Batch,
+    ) -> Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>> {
+        loop {
+            match self.node.raft.client_write(batch.clone()).await {
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(refusal)))
+                    if refusal.reason == ForwardReason::LeaseExpired =>
+                {
+                    env::clock::sleep(FIRST_ANSWER_POLL_INTERVAL).await;
+                }
+                result => return result,
+            }
         }
     }
 

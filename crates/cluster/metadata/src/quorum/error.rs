@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use openraft::error::Fatal;
+use openraft::errors::Fatal;
 
+use super::types::Types;
 use crate::files::error::FileError;
 use crate::ids::NodeId;
 
@@ -136,8 +137,8 @@ impl From<FileError> for QuorumError {
     }
 }
 
-impl From<Fatal<NodeId>> for QuorumError {
-    fn from(fatal: Fatal<NodeId>) -> QuorumError {
+impl From<Fatal<Types>> for QuorumError {
+    fn from(fatal: Fatal<Types>) -> QuorumError {
         match fatal {
             Fatal::Stopped => QuorumError::Stopped,
             Fatal::StorageError(error) => QuorumError::Storage {

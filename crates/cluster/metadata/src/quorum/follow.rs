@@ -5,8 +5,8 @@
 //! others whether they would elect it ([`Message::PreVote`]). So a node that alone lost the leader
 //! disturbs nobody.
 //!
-//! It then has the votes stored by the voters before openraft asks for them. openraft waits for a
-//! vote only for a fixed time, which a busy disk may exceed again and again.
+//! It then has the votes stored by the voters before openraft asks for them. An election is
+//! repeated after a short time, which a busy disk may exceed again and again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use env::JoinSet;
 use link::TrafficClass;
+use openraft::async_runtime::WatchReceiver;
 
 use super::contact::LEADER_TIMEOUT;
 use super::messages::{Message, Reply, WireVote};
@@ -101,8 +102,8 @@ async fn watch_leader(node: &Node, leader: NodeId) {
 
 /// Starts a Raft election if a majority of the voters grants a pre-vote. Returns whether it did.
 ///
-/// The voters store their votes before openraft asks for them, because openraft's fixed timeout can
-/// be too short for a busy disk.
+/// The voters store their votes before openraft asks for them, because [`ELECTION_WAIT`] can be too
+/// short for a busy disk.
 async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     let last_log_id = node.last_log_id();
     // While this guard lives, the node grants pre-votes only to better candidates.
@@ -150,7 +151,11 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
         term = vote.term,
         "this node stands for election as leader of the cluster metadata"
     );
-    node.raft.trigger().elect().await.is_ok()
+    node.raft
+        .trigger()
+        .elect(/* pre-vote */ false)
+        .await
+        .is_ok()
 }
 
 /// Whether this node is still in the same term, and does not lead. openraft reports a win only once
@@ -173,7 +178,7 @@ async fn majority_agrees(
     let members = node
         .raft
         .server_metrics()
-        .borrow()
+        .borrow_watched()
         .membership_config
         .clone();
     let mut requests = JoinSet::new();

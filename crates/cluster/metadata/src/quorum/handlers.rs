@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use link::{ClusterMembership, Validity};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
 
 use super::clocks::ClockSync;
 use super::contact::PRE_VOTE_TIMEOUT;
@@ -221,19 +222,7 @@ async fn dispatch_message(
         Message::Vote {
             vote,
             last: last_log_id,
-        } => {
-            let request = VoteRequest::new(Vote::from(*vote), last_log_id.map(LogId::from));
-            let response = node
-                .raft
-                .vote(request)
-                .await
-                .map_err(|error| storage_error(&error))?;
-            Reply::Voted {
-                vote: WireVote::from(&response.vote),
-                granted: response.vote_granted,
-                last: response.last_log_id.map(WireLogId::from),
-            }
-        }
+        } => handle_vote(node, *vote, *last_log_id).await?,
         Message::Append {
             vote,
             previous,
@@ -254,6 +243,7 @@ async fn dispatch_message(
                 leader_commit: committed.map(LogId::from),
             };
 
+            let last_log_id = request.last_log_id();
             node.contact.record_append();
             let response = node
                 .raft
@@ -261,14 +251,10 @@ async fn dispatch_message(
                 .await
                 .map_err(|error| storage_error(&error))?;
             Reply::Appended(match response {
-                AppendEntriesResponse::Success => Appended::All,
-                AppendEntriesResponse::PartialSuccess(id) => {
-                    Appended::UpTo(id.map(WireLogId::from))
-                }
-                AppendEntriesResponse::Conflict => Appended::Conflict,
-                AppendEntriesResponse::HigherVote(vote) => {
-                    Appended::HigherVote(WireVote::from(&vote))
-                }
+                Ok(stored) if stored == last_log_id => Appended::All,
+                Ok(stored) => Appended::UpTo(stored.map(WireLogId::from)),
+                Err(AppendError::Conflict { .. }) => Appended::Conflict,
+                Err(AppendError::HigherVote(vote)) => Appended::HigherVote(WireVote::from(&vote)),
             })
         }
         Message::Snapshot {
@@ -287,6 +273,34 @@ async fn dispatch_message(
     })
 }
 
+/// Answers a candidate's request for a vote, after a granted vote is durable.
+///
+/// openraft's leader lease never ends ([`super::config`]), so it would refuse every candidate. Once
+/// the quorum's own lease is over, the request therefore says that the leader has handed over. That
+/// lifts only the lease: openraft still compares the logs and the votes.
+async fn handle_vote(
+    node: &Node,
+    vote: WireVote,
+    candidate_last: Option<WireLogId>,
+) -> Result<Reply, QuorumError> {
+    let local_vote = node.raft.with_raft_state(|state| *state.vote_ref()).await?;
+    let request = VoteRequest {
+        vote: Vote::from(vote),
+        last_log_id: candidate_last.map(LogId::from),
+        leadership_transfer_from: (!node.contact.is_within_leader_lease()).then_some(local_vote),
+    };
+    let response = node
+        .raft
+        .vote(request)
+        .await
+        .map_err(|error| storage_error(&error))?;
+    Ok(Reply::Voted {
+        vote: WireVote::from(&response.vote),
+        granted: response.vote_granted,
+        last: response.last_log_id.map(WireLogId::from),
+    })
+}
+
 /// Halts the node if the Raft leader lacks an entry that is committed here. That shows if one of
 /// the leader's `log_ids` cannot be in the same log as that entry. A leader whose `vote` is
 /// outdated proves nothing.
@@ -301,10 +315,10 @@ pub(super) fn check_history(
     let committed = node
         .raft
         .data_metrics()
-        .borrow()
+        .borrow_watched()
         .last_applied
         .map(WireLogId::from);
-    let is_deposed = || vote < WireVote::from(&node.raft.server_metrics().borrow().vote);
+    let is_deposed = || vote < WireVote::from(&node.raft.server_metrics().borrow_watched().vote);
     let Some(committed) = committed
         .filter(|committed| log_ids.any(|log_id| log_id.contradicts(*committed)) && !is_deposed())
     else {
@@ -348,7 +362,7 @@ async fn handle_ping(
     clock_sync: ClockSync,
 ) -> Result<Reply, QuorumError> {
     node.check_running()?;
-    let vote = WireVote::from(&node.raft.server_metrics().borrow().vote);
+    let vote = WireVote::from(&node.raft.server_metrics().borrow_watched().vote);
     let version = node.published.image().version();
 
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {

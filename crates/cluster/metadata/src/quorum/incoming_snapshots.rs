@@ -1,14 +1,13 @@
 //! Puts together a snapshot that arrives from the leader in pieces.
 
-use std::io::Cursor;
-
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 
 use super::error::QuorumError;
 use super::handlers::check_history;
 use super::messages::{WireLogId, WireVote};
 use super::node::{IncomingSnapshot, Node};
-use super::types::Vote;
+use super::types::{RaftSnapshot, Vote};
 use crate::files::snapshot;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 
@@ -24,7 +23,7 @@ impl IncomingSnapshot {
         chunk: &[u8],
         is_last: bool,
     ) -> Result<WireVote, QuorumError> {
-        let local_vote = WireVote::from(&node.raft.server_metrics().borrow().vote);
+        let local_vote = WireVote::from(&node.raft.server_metrics().borrow_watched().vote);
         if local_vote > vote {
             return Ok(local_vote);
         }
@@ -68,7 +67,7 @@ impl IncomingSnapshot {
         node.contact.record_append();
         let heartbeat_response = node.raft.append_entries(heartbeat).await;
         let heartbeat_response = heartbeat_response.map_err(|error| invalid(error.to_string()))?;
-        if let AppendEntriesResponse::HigherVote(local_vote) = heartbeat_response {
+        if let Err(AppendError::HigherVote(local_vote)) = heartbeat_response {
             return Ok(WireVote::from(&local_vote));
         }
 
@@ -79,9 +78,9 @@ impl IncomingSnapshot {
             .store(meta.last_log_id, content)
             .await
             .map_err(|error| invalid(error.to_string()))?;
-        let snapshot = openraft::Snapshot {
+        let snapshot = RaftSnapshot {
             meta,
-            snapshot: Box::new(Cursor::new(content)),
+            snapshot: content,
         };
         let response = node
             .raft

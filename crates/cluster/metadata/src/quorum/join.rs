@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
+
 use super::addresses::parse_voter;
 use super::contact::{LEADER_TIMEOUT, PRE_VOTE_TIMEOUT};
 use super::messages::Reply;
@@ -54,7 +56,7 @@ pub(super) fn handle_join_request(
 /// up-to-date leader refers to the leader instead.
 fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
-    let last_applied = node.raft.data_metrics().borrow().last_applied;
+    let last_applied = node.raft.data_metrics().borrow_watched().last_applied;
     let is_current =
         last_applied.is_some_and(|highest_id| highest_id.leader_id.term == node.leadership().term);
     if !node.leads_with_majority() || !is_current || node.published.image().level() < Level::OLDEST
@@ -102,7 +104,7 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
     let members = node
         .raft
         .server_metrics()
-        .borrow()
+        .borrow_watched()
         .membership_config
         .clone();
     if let Some(from) = from

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use env::JoinSet;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 
 use super::contact::{PING_INTERVAL, PRE_VOTE_TIMEOUT, SESSION_TIMEOUT};
 use super::demote;
@@ -246,7 +247,7 @@ type Change = ChangeMembers<NodeId, super::types::Voter>;
 /// replaces voters, or drops learners that have left the cluster.
 fn due_membership_change(node: &Node) -> Option<Change> {
     let metrics = node.raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.membership();
     if let [_, new_voters] = members.get_joint_config().as_slice() {
         // A leader died in the middle of a change.
@@ -313,7 +314,7 @@ fn due_membership_change(node: &Node) -> Option<Change> {
     }
 
     let departed: BTreeSet<NodeId> = members
-        .learner_ids()
+        .non_write_voter_ids()
         .filter(|id| *id != node.id && has_left(*id))
         .collect();
     (!departed.is_empty()).then_some(ChangeMembers::RemoveNodes(departed))

@@ -6,14 +6,13 @@
 
 use bytes::Bytes;
 use link::{Effect, Rejection, Request, TrafficClass};
-use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
 use super::clocks::{ClockReading, ClockSync};
 use super::data_directory::SenderState;
 use super::error::QuorumError;
 use super::status::MemberStatus;
-use super::types::{LogId, Vote};
+use super::types::{LogId, Vote, log_id};
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
 use crate::level::{Level, LevelRange};
@@ -275,7 +274,7 @@ impl From<LogId> for WireLogId {
 
 impl From<WireLogId> for LogId {
     fn from(id: WireLogId) -> LogId {
-        LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
+        log_id(id.term, id.node, id.index)
     }
 }
 

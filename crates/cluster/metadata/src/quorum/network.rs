@@ -7,20 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{
-    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Snapshot};
 
 use super::messages::{Appended, Message, Reply, WireLogId, WireVote};
 use super::peers::{PeerError, Peers};
-use super::types::{LogId, NOBODY, Types, Vote, Voter};
+use super::types::{LogId, NOBODY, RaftSnapshot, Types, Vote, Voter};
 use crate::files::segment;
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
@@ -60,16 +56,14 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-type RpcError<E> = RPCError<NodeId, Voter, E>;
-
 impl RaftClient {
-    async fn call(&self, message: Message, timeout: Duration) -> Result<Reply, Unreachable> {
+    async fn call(&self, message: Message, timeout: Duration) -> Result<Reply, Unreachable<Types>> {
         let result = self.peers.call(self.target, message, timeout).await;
         result.map_err(|error| Unreachable::new(&error))
     }
 }
 
-fn unexpected_reply() -> Unreachable {
+fn unexpected_reply() -> Unreachable<Types> {
     Unreachable::new(&PeerError::RejectedByPeer(
         "the answer does not fit the request".to_owned(),
     ))
@@ -85,12 +79,14 @@ fn response_vote(local_vote: WireVote, peer_vote: WireVote) -> Vote {
     Vote::from(peer_vote)
 }
 
-impl RaftNetwork<Types> for RaftClient {
+impl RaftNetworkV2<Types> for RaftClient {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError<RaftError<NodeId>>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let local_vote = WireVote::from(&request.vote);
         let entries = if request.entries.is_empty() {
             Vec::new()
@@ -106,25 +102,19 @@ impl RaftNetwork<Types> for RaftClient {
 
         match self.call(message, STORE_TIMEOUT).await? {
             Reply::Appended(appended) => Ok(match appended {
-                Appended::All => AppendEntriesResponse::Success,
-                Appended::UpTo(id) => AppendEntriesResponse::PartialSuccess(id.map(LogId::from)),
-                Appended::Conflict => AppendEntriesResponse::Conflict,
+                Appended::All => Ok(request.last_log_id()),
+                Appended::UpTo(id) => Ok(id.map(LogId::from)),
+                Appended::Conflict => Err(AppendError::Conflict {
+                    // Entries at the start of the log cannot conflict.
+                    log_id: request.prev_log_id.ok_or_else(unexpected_reply)?,
+                    hint: None,
+                }),
                 Appended::HigherVote(vote) => {
-                    AppendEntriesResponse::HigherVote(response_vote(local_vote, vote))
+                    Err(AppendError::HigherVote(response_vote(local_vote, vote)))
                 }
             }),
             _ => Err(unexpected_reply().into()),
         }
-    }
-
-    /// Not used, because [`RaftClient::full_snapshot`] sends the pieces itself.
-    async fn install_snapshot(
-        &mut self,
-        _: InstallSnapshotRequest<Types>,
-        _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<RaftError<NodeId, InstallSnapshotError>>>
-    {
-        Err(unexpected_reply().into())
     }
 
     /// Sends a snapshot in chunks. Stops early if the receiver has a higher vote, because this node
@@ -132,11 +122,11 @@ impl RaftNetwork<Types> for RaftClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<Types>,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
-        let content = bytes::Bytes::from(snapshot.snapshot.into_inner());
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let content = bytes::Bytes::from(snapshot.snapshot);
         let client = &*self;
         let send = async move {
             let mut last_vote = WireVote::from(&vote);
@@ -181,9 +171,9 @@ impl RaftNetwork<Types> for RaftClient {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<NodeId>,
+        request: VoteRequest<Types>,
         _: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, RpcError<RaftError<NodeId>>> {
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = WireVote::from(&request.vote);
         let last = request.last_log_id.map(WireLogId::from);
         match self
@@ -203,8 +193,8 @@ impl RaftNetwork<Types> for RaftClient {
         }
     }
 
-    fn backoff(&self) -> Backoff {
+    fn backoff(&self) -> Option<Backoff> {
         let first = std::iter::repeat_n(BACKOFF, SHORT_BACKOFF_ATTEMPTS);
-        Backoff::new(first.chain(std::iter::repeat(BACKOFF_MAX)))
+        Some(Backoff::new(first.chain(std::iter::repeat(BACKOFF_MAX))))
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use env::{Env, Random};
 use link::Validity;
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -22,7 +23,7 @@ use super::published::PublishedImage;
 use super::sessions::Sessions;
 use super::state_machine::Snapshots;
 use super::status::{PeerStatus, QuorumStatus};
-use super::types::{Raft, ServerMetrics};
+use super::types::{Raft, ServerMetrics, Types};
 use crate::decide::defaults::ControllerDefaults;
 use crate::ids::NodeId;
 use crate::operation::{Operation, Outcome};
@@ -144,7 +145,7 @@ impl Leadership {
 
 impl Node {
     pub(super) fn leadership(&self) -> Leadership {
-        Leadership::of(&self.raft.server_metrics().borrow())
+        Leadership::of(&self.raft.server_metrics().borrow_watched())
     }
 
     /// Whether this node has to assume that it founded its cluster by mistake, if another cluster
@@ -159,7 +160,7 @@ impl Node {
     /// Whether this node is the only voter.
     pub(super) fn is_only_voter(&self) -> bool {
         let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
         voters.len() == 1 && voters.contains(&self.id)
     }
@@ -169,7 +170,7 @@ impl Node {
         let members = self
             .raft
             .server_metrics()
-            .borrow()
+            .borrow_watched()
             .membership_config
             .clone();
         let mut others: BTreeSet<NodeId> = members.nodes().map(|(node, _)| *node).collect();
@@ -191,7 +192,7 @@ impl Node {
     pub(super) fn last_log_id(&self) -> Option<WireLogId> {
         self.raft
             .data_metrics()
-            .borrow()
+            .borrow_watched()
             .last_log
             .map(WireLogId::from)
     }
@@ -201,7 +202,8 @@ impl Node {
         if let Some(reason) = self.data_dir.halt_reason.borrow().clone() {
             return Err(QuorumError::Halted { reason });
         }
-        let running: Result<(), Fatal<NodeId>> = self.raft.metrics().borrow().running_state.clone();
+        let running: Result<(), Fatal<Types>> =
+            self.raft.metrics().borrow_watched().running_state.clone();
         running.map_err(QuorumError::from)
     }
 
@@ -218,7 +220,7 @@ impl Node {
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
         self.raft
             .server_metrics()
-            .borrow()
+            .borrow_watched()
             .membership_config
             .voter_ids()
             .any(|voter| voter == node)
@@ -238,7 +240,7 @@ impl Node {
         self.removed_members.lock().insert(removed);
         self.sessions.changed.notify_one();
         let mut metrics = self.raft.server_metrics();
-        let removal = metrics.wait_for(|current| {
+        let removal = metrics.wait_until(|current| {
             current
                 .membership_config
                 .voter_ids()

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::config::QuorumConfig;
 use super::error::QuorumError;
 use super::published::PublishedImage;
+use super::startup;
 use super::state_machine::{Snapshots, StateMachine};
 use super::types::{self, StoredMembership};
 use crate::files::error::FileError;
@@ -17,7 +18,6 @@ use crate::files::log::LogStore;
 use crate::files::snapshot::{self, Snapshot};
 use crate::files::writer::{self, KEEP_ALL, Writer};
 use crate::files::{committed, recovery, vote};
-use crate::ids::NodeId;
 use crate::limits::SEGMENT_BYTES_MAX;
 
 /// The opened files, ready to start the quorum on.
@@ -26,8 +26,6 @@ pub(super) struct OpenedFiles {
     pub(super) log_store_is_empty: bool,
     /// The members of the quorum according to the newest entry about them, committed or not.
     pub(super) members: StoredMembership,
-    /// The leader according to the stored vote, if its election succeeded.
-    pub(super) last_leader: Option<NodeId>,
     pub(super) state_machine: StateMachine,
     pub(super) published: Arc<PublishedImage>,
     pub(super) snapshots: Arc<Snapshots>,
@@ -54,6 +52,7 @@ impl StoredFiles {
         let vote = vote::read(disk, dir)?;
         let snapshot = snapshot::read_newest(disk, dir)?;
         let log = recovery::recover(disk, dir)?;
+        let vote = vote.map(|vote| with_deferred_vote(vote, snapshot.as_ref(), &log));
         check_consistent(dir, vote.as_ref(), snapshot.as_ref(), &log)?;
         Ok(StoredFiles {
             vote,
@@ -116,9 +115,6 @@ impl OpenedFiles {
             members: log
                 .last_membership()
                 .unwrap_or_else(|| state.voters.clone()),
-            last_leader: vote
-                .filter(|vote| vote.committed)
-                .map(|vote| vote.leader_id.node_id),
             log: LogStore::new(
                 writer.clone(),
                 log,
@@ -135,6 +131,31 @@ impl OpenedFiles {
             bytes_since_snapshot,
             is_alone,
         })
+    }
+}
+
+/// Returns the `stored` vote, or the later one that a full disk has kept from its file.
+///
+/// Only a node that is alone defers a vote ([`writer`]), and only one for itself. Its last entry
+/// shows which term it has won.
+fn with_deferred_vote(
+    stored: types::Vote,
+    snapshot: Option<&Snapshot>,
+    log: &recovery::RecoveredLog,
+) -> types::Vote {
+    let node = stored.leader_id.node_id;
+    let members = log
+        .last_membership()
+        .or_else(|| snapshot.map(|snapshot| snapshot.voters.clone()));
+    match log.last_log_id().map(|last| last.leader_id) {
+        Some(leader)
+            if leader.node_id == node
+                && leader.term > stored.leader_id.term
+                && members.is_some_and(|members| startup::is_alone(node, &members)) =>
+        {
+            types::Vote::new_committed(leader.term, node)
+        }
+        _ => stored,
     }
 }
 

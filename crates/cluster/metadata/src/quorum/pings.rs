@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use link::TrafficClass;
+use openraft::async_runtime::WatchReceiver;
 
 use super::contact::{PING_INTERVAL, PRE_VOTE_TIMEOUT, SESSION_TIMEOUT};
 use super::members;
@@ -20,7 +21,7 @@ impl Sessions {
     /// stored, and when it last responded.
     pub(super) fn members(&self, node: &Node) -> Vec<MemberStatus> {
         let metrics = node.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let now = node.contact.now();
         let members = metrics.membership_config.nodes().map(|(id, _)| {
             let stored_index = match &metrics.replication {
@@ -177,7 +178,7 @@ fn last_majority_time_among(node: &Node, is_counted: impl Fn(NodeId) -> bool) ->
     let members = node
         .raft
         .server_metrics()
-        .borrow()
+        .borrow_watched()
         .membership_config
         .clone();
     let now = node.contact.now();

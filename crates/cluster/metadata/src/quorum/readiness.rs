@@ -1,13 +1,14 @@
 //! What a node does between opening its files and being ready: lead, listen, join, or return.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::ReadPolicy;
+
 use super::discovery::LISTEN_DURATION;
 use super::error::QuorumError;
-use super::types::{Batch, Voter};
+use super::types::Voter;
 use super::{Quorum, StartMode, addresses, join};
 use crate::files::incarnation::DirectoryTrust;
 use crate::ids::base64url;
@@ -28,24 +29,13 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// [`PEER_DISCOVERY_TIMEOUT`].
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the files of a node that leads alone say about its past.
-#[derive(Clone, Copy)]
-struct StoredState {
-    /// Whether the files are new.
-    is_new: bool,
-    /// Whether the node still leads, according to its last vote.
-    was_leader: bool,
-}
-
 impl Quorum {
     /// Starts the node as its [`StartMode`] says, and waits until it is ready. Shuts the quorum
     /// down if that fails.
     pub(super) async fn become_ready(&self) -> Result<(), QuorumError> {
         let startup = async {
             match self.inner.start_mode {
-                StartMode::Lead { is_new, was_leader } => {
-                    self.lead_alone(StoredState { is_new, was_leader }).await
-                }
+                StartMode::Lead { .. } => self.lead_alone().await,
                 StartMode::Listen => self.listen_for_members().await,
                 StartMode::Join => self.join().await,
                 StartMode::Rejoin => self.wait_until_caught_up().await,
@@ -65,7 +55,7 @@ impl Quorum {
 
     /// Becomes leader of a single-node quorum, initializing Raft if needed, and waits until the log
     /// has been replayed.
-    async fn lead_alone(&self, stored: StoredState) -> Result<(), QuorumError> {
+    async fn lead_alone(&self) -> Result<(), QuorumError> {
         let raft = &self.inner.raft;
         let node = self.inner.node.id;
         let open_error = |error: String| QuorumError::Open { reason: error };
@@ -90,8 +80,8 @@ impl Quorum {
             raft.initialize(BTreeMap::from([(node, voter)]))
                 .await
                 .map_err(|error| open_error(error.to_string()))?;
-        } else if !stored.was_leader {
-            raft.trigger().elect().await?;
+        } else {
+            raft.trigger().elect(/* pre-vote */ false).await?;
         }
 
         raft.wait(Some(START_TIMEOUT))
@@ -101,14 +91,10 @@ impl Quorum {
             )
             .await
             .map_err(|error| open_error(error.to_string()))?;
-        if !stored.is_new {
-            // Committing an entry in this term also commits and replays everything before it.
-            // No image has this base version, so replay skips the batch.
-            let empty_batch = Batch::new(u64::MAX, Arc::default());
-            raft.client_write(empty_batch)
-                .await
-                .map_err(|error| open_error(error.to_string()))?;
-        }
+        // This waits for the first entry of the new term, and so for everything before it.
+        raft.ensure_linearizable(ReadPolicy::ReadIndex)
+            .await
+            .map_err(|error| open_error(error.to_string()))?;
         self.bootstrap().await
     }
 
@@ -124,12 +110,7 @@ impl Quorum {
 
         // The directory counts as `Lost` once a caller has shown it to be an old copy.
         if node.data_dir.trust() != DirectoryTrust::Lost {
-            return self
-                .lead_alone(StoredState {
-                    is_new: false,
-                    was_leader: false,
-                })
-                .await;
+            return self.lead_alone().await;
         }
 
         node.is_alone.store(false, Ordering::Release);

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use env::JoinSet;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use uuid::Uuid;
 
 use super::addresses::parse_voter;
@@ -19,7 +20,7 @@ use super::data_directory::Confirmation;
 use super::error::QuorumError;
 use super::messages::{Message, Reply};
 use super::node::Node;
-use super::types::{Batch, Entry, LogId, Membership, NOBODY, Types, Vote, log_id};
+use super::types::{Batch, Entry, LogId, Membership, NOBODY, Payload, Types, Vote, log_id};
 use crate::files::entry::records_len;
 use crate::ids::NodeId;
 use crate::limits::ENTRY_BYTES_MAX;
@@ -84,7 +85,7 @@ pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, Quorum
     let members = node
         .raft
         .server_metrics()
-        .borrow()
+        .borrow_watched()
         .membership_config
         .clone();
     let is_majority = |voters: &BTreeSet<NodeId>| {
@@ -153,9 +154,11 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
         )
     };
     let members: BTreeMap<_, _> = confirmed.iter().map(address).collect();
+    let membership = Membership::new(vec![BTreeSet::from([node.id])], members)
+        .or_else(|error| reject_recovery(error.to_string()))?;
     let entries = vec![
         EntryPayload::Normal(Batch::new(image.version(), Arc::new(records))),
-        EntryPayload::Membership(Membership::new(vec![BTreeSet::from([node.id])], members)),
+        EntryPayload::Membership(membership),
     ];
     force_append(node, term, entries).await?;
     node.data_dir
@@ -165,16 +168,12 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
             reason: error.to_string(),
         })?;
     tracing::warn!(survivors = ?confirmed, gone = ?current.gone, "the cluster was recovered without its majority");
-    Ok(node.raft.trigger().elect().await?)
+    Ok(node.raft.trigger().elect(/* pre-vote */ false).await?)
 }
 
 /// Appends and commits Raft entries in the name of a leader that does not exist, and waits until
 /// they are replayed. openraft has no other way to commit without a majority.
-async fn force_append(
-    node: &Node,
-    term: u64,
-    payloads: Vec<EntryPayload<Types>>,
-) -> Result<(), QuorumError> {
+async fn force_append(node: &Node, term: u64, payloads: Vec<Payload>) -> Result<(), QuorumError> {
     let previous = node.last_log_id().map(LogId::from);
     let first_index = previous.map_or(0, |last| last.index + 1);
     let entry = |(index, payload)| Entry {
@@ -192,8 +191,8 @@ async fn force_append(
     };
 
     match node.raft.append_entries(request).await {
-        Ok(AppendEntriesResponse::Success) => {}
-        Ok(_) => {
+        Ok(Ok(_)) => {}
+        Ok(Err(_)) => {
             return reject_recovery(
                 "a leader has called meanwhile; look at 'walser cluster status'",
             );
@@ -205,7 +204,7 @@ async fn force_append(
         }
     }
 
-    let is_replayed = |metrics: &openraft::RaftMetrics<NodeId, _>| metrics.last_applied >= last;
+    let is_replayed = |metrics: &openraft::RaftMetrics<Types>| metrics.last_applied >= last;
     let replayed = node
         .raft
         .wait(None)

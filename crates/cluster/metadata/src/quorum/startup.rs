@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use env::Env;
+use openraft::errors::RaftError;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -58,7 +59,6 @@ impl StartMode {
             DirectoryTrust::Whole | DirectoryTrust::Copied if is_alone(node, &files.members) => {
                 Some(StartMode::Lead {
                     is_new: files.log_store_is_empty,
-                    was_leader: files.last_leader == Some(node),
                 })
             }
             // A node that is no member either stopped before it had the entry that makes it one, or
@@ -90,7 +90,7 @@ impl StartMode {
 
 /// Whether `node` is the only member there ever was: the first entry has not been followed by
 /// another one about members.
-fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
+pub(super) fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
     members.log_id().is_none_or(|id| id.index == 0)
         && members.nodes().all(|(member, _)| *member == node)
 }
@@ -156,6 +156,11 @@ impl Quorum {
         let addresses = Addresses::new(sender, published.clone(), config.node_listener.clone());
         let peers = Arc::new(Peers::new(env.clone(), addresses, Some(data_dir.clone())));
         peers.record_membership(&files.members);
+        let snapshot_end = files.snapshots.newest_log_id();
+        let purged = files.log.purge_superseded(snapshot_end).await;
+        purged.map_err(|error| QuorumError::Storage {
+            reason: error.to_string(),
+        })?;
         let raft = Raft::new(
             id,
             Arc::new(config::raft_config(&config)?),
@@ -163,7 +168,13 @@ impl Quorum {
             files.log,
             files.state_machine,
         )
-        .await?;
+        .await
+        .map_err(|error| match error {
+            RaftError::Fatal(fatal) => fatal.into(),
+            RaftError::APIError(error) => QuorumError::Open {
+                reason: error.to_string(),
+            },
+        })?;
 
         let (queue, submissions) = mpsc::channel(OPERATIONS_WAITING_MAX);
         let clock = config

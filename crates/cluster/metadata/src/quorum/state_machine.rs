@@ -4,18 +4,19 @@
 //! replays the log after it. An entry whose records were decided against a different image is
 //! skipped. Every node has the same image at this point, so all of them skip it.
 
-use std::io::{self, Cursor};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use env::Disk;
-use openraft::storage::RaftStateMachine;
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
 use super::published::{Change, PublishedImage};
-use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
+use super::types::{Applied, Entry, LogId, RaftSnapshot, SnapshotMeta, StoredMembership, Types};
 use crate::delta::Delta;
 use crate::files::error::{FileError, is_disk_full};
 use crate::files::snapshot::{self, Snapshot};
@@ -67,6 +68,12 @@ impl Snapshots {
         }
     }
 
+    /// The last entry of the newest snapshot that openraft knows.
+    pub(super) fn newest_log_id(&self) -> Option<LogId> {
+        let newest = self.newest.lock();
+        newest.as_ref().and_then(|(meta, _)| meta.last_log_id)
+    }
+
     /// Validates and writes a snapshot that has arrived from the leader, before openraft hears of
     /// it. Skips the write if a newer one exists. Returns the content.
     pub(super) async fn store(
@@ -76,12 +83,7 @@ impl Snapshots {
     ) -> io::Result<Vec<u8>> {
         self.run(move |snapshots| {
             Snapshot::decode(&content).map_err(io::Error::other)?;
-            let newest_log_id = snapshots
-                .newest
-                .lock()
-                .as_ref()
-                .and_then(|(meta, _)| meta.last_log_id);
-            if last_log_id > newest_log_id {
+            if last_log_id > snapshots.newest_log_id() {
                 snapshots.write(last_log_id, &content)?;
             }
             Ok(content)
@@ -168,23 +170,27 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.state.last_log_id, self.state.voters.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    /// Replays the entries. The proposer of each gets its response after the image is published.
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut applied = Vec::new();
-        for entry in entries {
-            let result = self.replay(&entry);
-            applied.push(result.map_err(|error| StorageIOError::apply(entry.log_id, &error))?);
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let applied = self.replay(&entry).map_err(|error| {
+                io::Error::other(format!("entry {}: {error}", entry.log_id.index))
+            })?;
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
         }
-        Ok(applied)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -194,21 +200,10 @@ impl RaftStateMachine<Types> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
     /// Replaces the metadata image with a snapshot from the leader, writes its file unless that
     /// exists, and publishes the change.
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        received: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let storage_error =
-            |error: &io::Error| StorageIOError::write_snapshot(Some(meta.signature()), error);
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, content: Vec<u8>) -> io::Result<()> {
         let write = move |snapshots: &Snapshots| {
-            let content = received.into_inner();
             let snapshot = Snapshot::decode(&content).map_err(io::Error::other)?;
             if !snapshots
                 .disk
@@ -220,11 +215,7 @@ impl RaftStateMachine<Types> for StateMachine {
             Ok(snapshot)
         };
 
-        let snapshot = self
-            .snapshots
-            .run(write)
-            .await
-            .map_err(|error| storage_error(&error))?;
+        let snapshot = self.snapshots.run(write).await?;
         let delta = Arc::new(Delta::between(&self.state.image, &snapshot.image));
         self.published.publish(&Change {
             image: snapshot.image.clone(),
@@ -236,9 +227,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     /// Returns the newest snapshot for a follower, from its file, or from memory if the disk was
     /// too full to write it.
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<openraft::Snapshot<Types>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let Some((meta, in_memory)) = self.snapshots.newest.lock().clone() else {
             return Ok(None);
         };
@@ -252,13 +241,8 @@ impl RaftStateMachine<Types> for StateMachine {
                 SNAPSHOT_BYTES_MAX,
             ),
         };
-        let content = self
-            .snapshots
-            .run(read)
-            .await
-            .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
-        let snapshot = Box::new(Cursor::new(content));
-        Ok(Some(openraft::Snapshot { meta, snapshot }))
+        let snapshot = self.snapshots.run(read).await?;
+        Ok(Some(RaftSnapshot { meta, snapshot }))
     }
 }
 
@@ -270,9 +254,11 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+    type SnapshotData = Vec<u8>;
+
     /// Encodes the metadata image and writes it as a snapshot file. On a full disk, keeps the
     /// snapshot in memory instead.
-    async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError> {
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let state = self.state.clone();
         let write = move |snapshots: &Snapshots| {
             let content = state.encode();
@@ -293,15 +279,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             Ok(content)
         };
 
-        let content = self
-            .snapshots
-            .run(write)
-            .await
-            .map_err(|error| StorageIOError::write_snapshot(None, &error))?;
+        let snapshot = self.snapshots.run(write).await?;
         let meta = self.state.meta();
-        Ok(openraft::Snapshot {
-            meta,
-            snapshot: Box::new(Cursor::new(content)),
-        })
+        Ok(RaftSnapshot { meta, snapshot })
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 
 use super::data_directory::DirectoryUse;
 use super::follow::{follow, search_leader};
@@ -128,7 +129,7 @@ async fn run_role(node: Arc<Node>) {
             loop {
                 node.peers
                     .record_membership(&metrics.borrow_and_update().membership_config);
-                if Role::of(&node, &metrics.borrow()) != role {
+                if Role::of(&node, &metrics.borrow_watched()) != role {
                     return true;
                 }
                 tokio::select! {

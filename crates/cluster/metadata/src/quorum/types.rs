@@ -1,17 +1,25 @@
 //! The type parameters for openraft. Types that end up in files are our own.
 
-use std::io::Cursor;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use openraft::impls::leader_id_adv;
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
+use super::state_machine::StateMachine;
 use crate::ids::NodeId;
 use crate::record::MetadataRecord;
 
 /// The leader of a term that no node leads, such as that of a recovery.
 pub(super) const NOBODY: NodeId = NodeId(-1);
 
+/// Orders votes and log ids by term, and then by node. The files store both, so Raft's standard id
+/// with one leader for each term would not do.
+type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
+
+// The runtime is the default, tokio. Its timer is that of `env::clock`, which a simulation drives.
 openraft::declare_raft_types!(
     /// openraft's type configuration.
     pub(crate) Types:
@@ -19,29 +27,29 @@ openraft::declare_raft_types!(
         R = Applied,
         NodeId = NodeId,
         Node = Voter,
-        Entry = openraft::Entry<Types>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
+        Term = u64,
+        LeaderId = LeaderId,
 );
 
-pub(crate) type Entry = openraft::Entry<Types>;
-pub(crate) type LogId = openraft::LogId<NodeId>;
-pub(crate) type Vote = openraft::Vote<NodeId>;
+pub(crate) type Entry = alias::EntryOf<Types>;
+pub(crate) type Payload = alias::PayloadOf<Types>;
+pub(crate) type LogId = openraft::LogId<LeaderId>;
+pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<NodeId, Voter>;
-pub(crate) type StoredMembership = openraft::StoredMembership<NodeId, Voter>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<NodeId, Voter>;
-pub(crate) type StorageError = openraft::StorageError<NodeId>;
-pub(crate) type Raft = openraft::Raft<Types>;
-pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<NodeId, Voter>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+/// A snapshot with the content of its file.
+pub(crate) type RaftSnapshot = alias::SnapshotOf<Types, Vec<u8>>;
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<Types>;
 
 /// The records of one entry, and the version of the image they were decided against. They are
 /// replayed on that image or not at all.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) base_version: u64,
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
-    #[serde(skip)]
     pub(crate) proposed: ProposedFlag,
 }
 
@@ -55,9 +63,16 @@ impl Batch {
     }
 }
 
-/// Whether a batch has reached the log of the node that proposed it. openraft reports a refusal and
-/// the loss of an entry to a new leader with the same error, but only after the former may the
-/// batch be proposed again.
+/// For openraft's log. It leaves out the records, which can hold credentials.
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = self.records.len();
+        write!(f, "{count} records for version {}", self.base_version)
+    }
+}
+
+/// Whether a batch has reached the log of the node that proposed it. openraft reports its stop with
+/// the same error before and after that, but only before may the batch be proposed again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposedFlag(Arc<AtomicBool>);
 
@@ -80,7 +95,7 @@ impl PartialEq for ProposedFlag {
 impl Eq for ProposedFlag {}
 
 /// What replay did with an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Applied {
     /// Its records were applied to the image.
     Replayed,
@@ -98,5 +113,11 @@ pub(crate) struct Voter {
 }
 
 pub(crate) fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
-    LogId::new(openraft::CommittedLeaderId::new(term, node), index)
+    LogId::new(
+        LeaderId {
+            term,
+            node_id: node,
+        },
+        index,
+    )
 }

@@ -1,5 +1,7 @@
 //! Clusters of several nodes: joining, forwarding, the loss of nodes, restarts.
 
+use openraft::async_runtime::WatchReceiver;
+
 use super::nodes::*;
 use super::*;
 
@@ -121,6 +123,20 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
     stop_all(nodes).await;
 }
 
+/// openraft's leader refuses entries when its last answer from a majority is older than its lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_leader_takes_entries() {
+    let cluster = TestCluster::new("idle-leader", 3);
+    let nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    let leader = nodes.iter().find(|it| it.id == leader).unwrap();
+
+    env::clock::sleep(4 * contact::LEADER_LEASE).await;
+    let batch = types::Batch::new(u64::MAX, Arc::default());
+    leader.quorum.inner.raft.client_write(batch).await.unwrap();
+    stop_all(nodes).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     let cluster = TestCluster::new("later-vote", 3);
@@ -134,15 +150,13 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
         .inner;
     let later = follower.node.leadership().term + 1;
 
-    // The leader's lease would refuse a request for a vote. An append that does not fit stores the
-    // vote all the same.
-    let request = openraft::raft::AppendEntriesRequest {
-        vote: openraft::Vote::new(later, leader),
-        prev_log_id: Some(crate::quorum::types::log_id(later, leader, 1_000_000)),
-        entries: Vec::new(),
-        leader_commit: None,
+    // The leader's lease would refuse a plain request for a vote.
+    let request = openraft::raft::VoteRequest {
+        vote: types::Vote::new(later, leader),
+        last_log_id: Some(types::log_id(later, leader, 1_000_000)),
+        leadership_transfer_from: Some(types::Vote::new_committed(later - 1, leader)),
     };
-    follower.raft.append_entries(request).await.unwrap();
+    assert!(follower.raft.vote(request).await.unwrap().vote_granted);
 
     let old_leader = &nodes
         .iter()
@@ -151,7 +165,7 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
         .quorum
         .inner;
     until("an elected leader", || {
-        let vote = old_leader.raft.metrics().borrow().vote;
+        let vote = old_leader.raft.metrics().borrow_watched().vote;
         assert_ne!(
             vote,
             openraft::Vote::new(later, leader),
@@ -180,7 +194,14 @@ async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_te
 
     let later = behind.quorum.inner.node.leadership().term + 3;
     for _ in 0..3 {
-        behind.quorum.inner.raft.trigger().elect().await.unwrap();
+        behind
+            .quorum
+            .inner
+            .raft
+            .trigger()
+            .elect(/* pre-vote */ false)
+            .await
+            .unwrap();
     }
     until("a later term", || {
         behind.quorum.inner.node.leadership().term >= later
@@ -456,7 +477,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
 
     let last = cluster.start(3, &[]).await;
     assert_eq!(topics(&last), topics(&nodes[0]));
-    let snapshot = last.quorum.inner.raft.metrics().borrow().snapshot;
+    let snapshot = last.quorum.inner.raft.metrics().borrow_watched().snapshot;
     assert!(snapshot.is_some());
 
     let ours = content(&last.quorum);

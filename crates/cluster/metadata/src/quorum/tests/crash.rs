@@ -249,9 +249,9 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
         known += u64::from(check_cut(&disk, acknowledged, &expected, &story).await);
         // Crash again during the next start. With `CrashLoss::Nothing`, only the process dies the
         // first time: the next start reads its unsynced data, which is still not on the disk.
-        for (first, again) in (1..=6).map(|again| (CrashLoss::Nothing, again)).chain([
-            (CrashLoss::Everything, 1 + stop % 7),
-            (CrashLoss::Random(stop), 1 + stop % 7),
+        for (first, again) in (1..=12).map(|again| (CrashLoss::Nothing, again)).chain([
+            (CrashLoss::Everything, 1 + stop % 13),
+            (CrashLoss::Random(stop), 1 + stop % 13),
         ]) {
             let disk = after(&disk, first);
             disk.stop_at(again);

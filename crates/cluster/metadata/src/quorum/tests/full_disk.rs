@@ -207,7 +207,7 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
         .expect("a snapshot to send");
     assert_eq!(offered.meta.last_log_id, built.snapshot);
     assert_eq!(
-        snapshot::Snapshot::decode(offered.snapshot.get_ref())
+        snapshot::Snapshot::decode(&offered.snapshot)
             .unwrap()
             .image
             .topic_count(),

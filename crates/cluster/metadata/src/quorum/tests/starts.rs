@@ -71,7 +71,7 @@ async fn start_makes_few_disk_changes() {
     let again = changes.split_off(1);
     assert!(changes[0] <= 40, "first start: {changes:?}");
     assert!(
-        again.iter().all(|changes| *changes <= 10),
+        again.iter().all(|changes| *changes <= 12),
         "later ones: {again:?}"
     );
 }

@@ -1,6 +1,6 @@
 //! Log and snapshot storage as openraft uses them, including openraft's own test suite.
 
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
 
 use tokio::sync::oneshot;
 
@@ -77,16 +77,18 @@ async fn log_size_triggers_a_snapshot() {
 struct Stores;
 
 impl StoreBuilder<types::Types, LogStore, StateMachine, TestDir> for Stores {
-    async fn build(&self) -> Result<(TestDir, LogStore, StateMachine), types::StorageError> {
+    async fn build(
+        &self,
+    ) -> Result<(TestDir, LogStore, StateMachine), openraft::StorageError<types::Types>> {
         let test_dir = TestDir::new("suite");
         let opened = open_files(&test_dir);
         Ok((test_dir, opened.log, opened.state_machine))
     }
 }
 
-#[test]
-fn openraft_accepts_the_storage() {
-    Suite::test_all(Stores).unwrap();
+#[tokio::test]
+async fn openraft_accepts_the_storage() {
+    Suite::test_all(Stores).await.unwrap();
 }
 
 /// Recovery after truncations and after a snapshot past the end of the log.
@@ -110,7 +112,9 @@ async fn truncated_entries_stay_truncated() {
     log.blocking_append((0..10).map(|index| blank(1, index)))
         .await
         .unwrap();
-    log.truncate(types::log_id(1, NODE, 6)).await.unwrap();
+    log.truncate_after(Some(types::log_id(1, NODE, 5)))
+        .await
+        .unwrap();
     assert_eq!(
         ids(&recovered()),
         (0..6).map(|index| (1, index)).collect::<Vec<_>>()
@@ -119,7 +123,9 @@ async fn truncated_entries_stay_truncated() {
     log.blocking_append((6..8).map(|index| blank(2, index)))
         .await
         .unwrap();
-    log.truncate(types::log_id(1, NODE, 3)).await.unwrap();
+    log.truncate_after(Some(types::log_id(1, NODE, 2)))
+        .await
+        .unwrap();
     log.blocking_append([blank(3, 3)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(1, 0), (1, 1), (1, 2), (3, 3)]);
 
@@ -144,8 +150,7 @@ async fn truncated_entries_stay_truncated() {
         .unwrap();
 }
 
-/// openraft purges up to a snapshot at its start, if the crash came before it had truncated the
-/// log.
+/// A start purges up to a snapshot, if the crash came before openraft had truncated the log.
 #[tokio::test]
 async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
     use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -172,6 +177,87 @@ async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
         .run(|done| WriterCommand::Stop { done })
         .await
         .unwrap();
+}
+
+/// The files after a crash between writing a leader's snapshot and truncating the log.
+#[tokio::test]
+async fn a_node_starts_with_a_snapshot_of_a_later_term_inside_its_log() {
+    let test_dir = TestDir::new("interrupted-install");
+    let disk = &*test_dir.env.disk;
+    let quorum = test_dir.start().await;
+    quorum.submit(register()).await.unwrap();
+    let image = quorum.image();
+    let voters = quorum
+        .inner
+        .raft
+        .with_raft_state(|state| (**state.membership_state.effective()).clone())
+        .await
+        .unwrap();
+    create_topic(&quorum, "revoked").await;
+    quorum.shutdown().await;
+
+    let snapshot = snapshot::Snapshot {
+        last_log_id: Some(types::log_id(2, NODE, image.version())),
+        voters,
+        image,
+    };
+    crate::files::vote::write(disk, &test_dir.dir, &types::Vote::new(2, NODE)).unwrap();
+    snapshot::write(
+        disk,
+        &test_dir.dir,
+        snapshot.last_log_id,
+        &snapshot.encode(),
+    )
+    .unwrap();
+
+    let quorum = test_dir.start().await;
+    assert!(quorum.image().topic("revoked").is_none());
+    create_topic(&quorum, "t").await;
+    quorum.shutdown().await;
+}
+
+/// Only a node that is alone may have deferred its vote.
+#[tokio::test]
+async fn a_vote_older_than_the_log_is_damage_once_there_are_other_members() {
+    let test_dir = TestDir::new("old-vote");
+    let disk = &*test_dir.env.disk;
+    let stored_vote = || crate::files::vote::read(disk, &test_dir.dir).unwrap();
+    let first_vote = types::Vote::new_committed(1, NODE);
+    let set_back = || crate::files::vote::write(disk, &test_dir.dir, &first_vote).unwrap();
+    for term in 1..=2 {
+        test_dir.start().await.shutdown().await;
+        assert_eq!(stored_vote(), Some(types::Vote::new_committed(term, NODE)));
+    }
+
+    set_back();
+    let quorum = test_dir.start().await;
+    assert_eq!(stored_vote(), Some(types::Vote::new_committed(3, NODE)));
+    let raft = &quorum.inner.raft;
+    raft.add_learner(
+        NodeId(2),
+        types::Voter::default(),
+        /* blocking */ false,
+    )
+    .await
+    .unwrap();
+    quorum.shutdown().await;
+
+    set_back();
+    let refusal = StoredFiles::read(&test_dir.env, &test_dir.dir)
+        .err()
+        .unwrap();
+    assert!(refusal.to_string().contains("vote is older"), "{refusal}");
+}
+
+#[test]
+fn votes_and_log_ids_are_ordered_by_term_and_then_by_node() {
+    use types::{Vote, log_id};
+    let (low, high) = (NodeId(1), NodeId(2));
+    assert!(Vote::new(1, low) < Vote::new_committed(1, low));
+    assert!(Vote::new_committed(1, low) < Vote::new(1, high));
+    assert!(Vote::new_committed(1, high) < Vote::new(2, low));
+    assert!(log_id(1, low, 9) < log_id(1, high, 1));
+    assert!(log_id(1, high, 9) < log_id(2, low, 1));
 }
 
 #[tokio::test]
