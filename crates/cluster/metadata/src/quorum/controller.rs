@@ -400,6 +400,12 @@ impl Controller {
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(unconfirmed("another leader was elected meanwhile"))
             }
+            // An entry that has reached the log may still commit, so it must not be repeated.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
+                if reached_log.is_set() =>
+            {
+                Err(unconfirmed("another leader was elected meanwhile"))
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(
                 AttemptError::Retriable("this node no longer leads".to_owned()),
             ),
