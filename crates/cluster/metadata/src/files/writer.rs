@@ -84,6 +84,8 @@ pub(crate) struct Writer {
     jobs: Sender<WriterCommand>,
     /// The space allocated for future entries.
     pub(crate) reserved_space: ReservedSpace,
+    /// Whether the last attempt to write a deferred vote has found the disk full.
+    pub(crate) is_vote_blocked: Arc<AtomicBool>,
     stopping: Arc<AtomicBool>,
 }
 
@@ -129,8 +131,10 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
     let (jobs, queue) = channel();
     let reserved_space = ReservedSpace::default();
     let stopping = Arc::new(AtomicBool::new(false));
+    let is_vote_blocked = Arc::new(AtomicBool::new(false));
     let writer = Writer {
         jobs,
+        is_vote_blocked: is_vote_blocked.clone(),
         reserved_space: reserved_space.clone(),
         stopping: stopping.clone(),
     };
@@ -144,6 +148,7 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
             has_partial_frame: false,
             deferred_frames: VecDeque::new(),
             deferred_vote: None,
+            is_vote_blocked,
             stopping,
             failure: None,
         };
@@ -166,6 +171,8 @@ struct WriterThread {
     deferred_frames: VecDeque<Frame>,
     /// A vote that was acknowledged but not written.
     deferred_vote: Option<Vote>,
+    /// [`Writer::is_vote_blocked`]
+    is_vote_blocked: Arc<AtomicBool>,
     /// Whether the quorum is stopping, so that jobs no longer wait for disk space.
     stopping: Arc<AtomicBool>,
     /// The reason of the first failure. Once it is set, nothing more is written.
@@ -304,6 +311,7 @@ impl WriterThread {
     fn write_vote(&mut self, vote: &Vote) -> io::Result<()> {
         vote::write(&*self.files.disk, &self.files.dir, vote).map_err(FileError::into_io)?;
         self.deferred_vote = None;
+        self.is_vote_blocked.store(false, Ordering::Release);
         Ok(())
     }
 
@@ -316,6 +324,9 @@ impl WriterThread {
         {
             return Err(error);
         }
+        self.is_vote_blocked
+            .store(self.deferred_vote.is_some(), Ordering::Release);
+
         while let Some(frame) = self.deferred_frames.pop_front() {
             if let Err(error) = self.append(&frame) {
                 self.deferred_frames.push_front(frame);

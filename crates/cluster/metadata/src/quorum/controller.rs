@@ -52,7 +52,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an entry may stay undecided after its leader lost the majority.
 const MAJORITY_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often a new leader tries to propose an entry, until a majority has answered it.
+/// A new leader's first pause before it proposes an entry again, until a majority has answered it.
 const FIRST_ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why operations were not carried out.
@@ -432,12 +432,15 @@ impl Controller {
         &self,
         batch: Batch,
     ) -> Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>> {
+        let mut pause = FIRST_ANSWER_POLL_INTERVAL;
         loop {
             match self.node.raft.client_write(batch.clone()).await {
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(refusal)))
-                    if refusal.reason == ForwardReason::LeaseExpired =>
+                    if refusal.reason == ForwardReason::LeaseExpired
+                        && !self.node.contact.is_lost() =>
                 {
-                    env::clock::sleep(FIRST_ANSWER_POLL_INTERVAL).await;
+                    env::clock::sleep(pause).await;
+                    pause = LEADER_POLL_INTERVAL.min(2 * pause);
                 }
                 result => return result,
             }

@@ -110,6 +110,16 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()
     {
+        // The new member's entry would wait for that vote, and so block the deletions that free
+        // space. The caller introduces itself again.
+        if node
+            .is_vote_blocked
+            .load(std::sync::atomic::Ordering::Acquire)
+        {
+            tracing::info!(node = %from, "the node cannot join while this node's disk is full");
+            return Reply::Ack;
+        }
+
         let node = node.clone();
         let member = parse_voter(address);
         // The caller introduces itself again if this fails.

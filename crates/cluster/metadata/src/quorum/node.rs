@@ -57,6 +57,8 @@ pub(super) struct Node {
     pub(super) latencies: LatencyStats,
     /// Whether no other node is or was a member.
     pub(super) is_alone: Arc<AtomicBool>,
+    /// Whether a full disk keeps the vote of this node, which is alone, from its file.
+    pub(super) is_vote_blocked: Arc<AtomicBool>,
     /// Wakes the node's task when it turns out not to be alone without a change of the members.
     pub(super) found_members: Notify,
     pub(super) data_dir: Arc<DataDirectory>,

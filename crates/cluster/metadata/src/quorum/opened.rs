@@ -147,7 +147,11 @@ fn with_deferred_vote(
     let members = log
         .last_membership()
         .or_else(|| snapshot.map(|snapshot| snapshot.voters.clone()));
-    match log.last_log_id().map(|last| last.leader_id) {
+    // A snapshot can be written before the deferred entries that it covers.
+    let last = log
+        .last_log_id()
+        .max(snapshot.and_then(|snapshot| snapshot.last_log_id));
+    match last.map(|last| last.leader_id) {
         Some(leader)
             if leader.node_id == node
                 && leader.term > stored.leader_id.term

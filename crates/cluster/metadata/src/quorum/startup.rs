@@ -195,6 +195,7 @@ impl Quorum {
             removals,
             latencies: latency_stats::LatencyStats::default(),
             is_alone: files.is_alone,
+            is_vote_blocked: files.writer.is_vote_blocked.clone(),
             found_members: tokio::sync::Notify::new(),
             data_dir,
             snapshots: files.snapshots,

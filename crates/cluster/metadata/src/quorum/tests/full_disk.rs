@@ -123,6 +123,22 @@ async fn topics_are_deleted_on_a_full_disk_after_any_number_of_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_wants_to_join_does_not_block_deletions_on_a_full_disk() {
+    let disk = killed(3).await;
+    disk.limit_space(0);
+    let quorum = start_and_register(&disk).await;
+    let node = &quorum.inner.node;
+    crate::quorum::join::handle_hello(node, Some(NodeId(77)), "127.0.0.1:1");
+
+    for name in ["t0", "t1"] {
+        let deletion =
+            env::clock::timeout(std::time::Duration::from_secs(60), delete(&quorum, name));
+        deletion.await.expect("the deletion is blocked").unwrap();
+    }
+    quorum.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operations_that_free_space_are_refused_last() {
     let disk = killed(3).await;
     disk.limit_space(0);
