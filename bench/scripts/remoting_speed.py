@@ -1,4 +1,4 @@
-"""Measures one Walser node beside Apache RocketMQ 5.5, with the classic Java client 5.5.0.
+"""Measures one Walser node beside Apache RocketMQ 5.5, with the classic Java client 5.5.1.
 
 Apache runs with its defaults, and with SYNC_FLUSH. Walser always syncs. A complete run on an idle machine writes
 docs/benchmarks/rocketmq-remoting.json. It needs root: Apache listens on every address, so the run has a network of its own.

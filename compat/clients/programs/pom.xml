@@ -8,12 +8,12 @@
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-slf4j-impl</artifactId>
-      <version>2.25.1</version>
+      <version>2.26.1</version>
     </dependency>
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-core</artifactId>
-      <version>2.25.1</version>
+      <version>2.26.1</version>
     </dependency>
   </dependencies>
   <profiles>
@@ -32,7 +32,7 @@
         </dependency>
       </dependencies>
     </profile>
-    <!-- connect-file and connect-mirror did not resolve in 4.4.0, and the older connect-file fails on the newer runtime. -->
+    <!-- docs/benchmarks/mirror.md measures this MirrorMaker. connect-file fails on a runtime newer than itself. -->
     <profile>
       <id>connect</id>
       <dependencies>
@@ -54,4 +54,18 @@
       </dependencies>
     </profile>
   </profiles>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <configuration>
+          <rules>
+            <requireJavaVersion><version>25</version></requireJavaVersion>
+            <requireMavenVersion><version>3.10</version></requireMavenVersion>
+          </rules>
+        </configuration>
+      </plugin>
+    </plugins>
+  </build>
 </project>

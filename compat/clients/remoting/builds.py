@@ -31,7 +31,7 @@ class Client(NamedTuple):
 
 
 CLIENTS = {
-    "java5": Client("Java", "5.5.0", [*PLAIN, *sorted(JAVA.glob("v5/*"))], "Plain"),
+    "java5": Client("Java", "5.5.1", [*PLAIN, *sorted(JAVA.glob("v5/*"))], "Plain"),
     "java4": Client("Java", "4.9.8", [*PLAIN, JAVA / "v4/Release.java"], "Plain"),
     "spring": Client("Spring", "2.3.6", [*sorted(HERE.glob("spring/*")), *SHARED, JAVA / "v5/Release.java"], "Spring"),
     "go": Client("Go", pinned(HERE / "go/go.mod", "rocketmq-client-go/v2"), sorted(HERE.glob("go/*"))),

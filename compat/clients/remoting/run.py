@@ -30,7 +30,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=(1, 3, PEER), nargs="+", help="0 is Apache RocketMQ; the default is all")
     parser.add_argument("--client", choices=builds.CLIENTS, nargs="+")
     parser.add_argument("--check", nargs="+", default=[], help="names of scenarios, or of their files or stages")
-    parser.add_argument("--quick", action="store_true", help="for CI: Java 5.5.0 on three nodes, without the slowest scenarios")
+    parser.add_argument("--quick", action="store_true", help="for CI: Java 5.5.1 on three nodes, without the slowest scenarios")
     options = parser.parse_args()
     sizes = options.nodes or ([3] if options.quick else [1, 3, PEER])
     clients = options.client or (["java5"] if options.quick else list(builds.CLIENTS))

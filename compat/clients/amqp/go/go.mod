@@ -1,5 +1,5 @@
 module walser/compat/amqp
 
-go 1.26
+go 1.27.0
 
 require github.com/rabbitmq/amqp091-go v1.17.0

@@ -208,7 +208,6 @@ _OTHER_PERF = "not a part of this client"
 _KAFKAJS_STATIC = "kafkajs has no static members"
 _KAFKA_PYTHON_OLD = "kafka-python 2.0.2 has no "
 _JAVA_INSTANCE = "the Java client takes an instance id of ASCII letters, digits, '.', '_' and '-' only"
-_PLATFORMATIC_ZSTD = "@platformatic/kafka uses the zstd of Node, which has it since version 22; this runs Node 20"
 _PLATFORMATIC_RANGE = ("@platformatic/kafka ends its stream with an error if an offset is out of range; "
                        "it resets only if nothing is committed")
 _ASKS_ON = "retries forever after CORRUPT_MESSAGE, and shows its user nothing"
@@ -287,9 +286,6 @@ LACKS = {
         "perf": _OTHER_PERF,
     },
     "platformatic": {
-        "zstd": _PLATFORMATIC_ZSTD + "; the interop row leaves out zstd and snappy, because its decoder fails on "
-                "the framing of snappy-java",
-        "zstd-idempotent": _PLATFORMATIC_ZSTD,
         "assign": "@platformatic/kafka has no manual assignment; it reads in a group of one instead",
         "group-cooperative": "@platformatic/kafka has no cooperative assignor",
         "rack": "@platformatic/kafka has no rack setting",
@@ -371,8 +367,7 @@ LACKS = {
 LEFT_OUT = {
     "kcat": dict.fromkeys(("txn-commit", "txn-abort"), "with one topic instead of two: kcat writes to only one"),
     "platformatic": {
-        "interop": "without zstd (Node 20 has none) and snappy (its decoder fails on the framing that "
-                   "snappy-java and the Python clients write)",
+        "interop": "without snappy: its decoder fails on the framing that snappy-java and the Python clients write",
     },
     "kafka-go": {
         "interop": "without lz4 from aiokafka and rskafka: pierrec/lz4 4.1.15, which kafka-go pins, rejects the "

@@ -1,6 +1,6 @@
 module walser/compat/mqtt
 
-go 1.26
+go 1.27.0
 
 require github.com/eclipse/paho.mqtt.golang v1.5.2
 

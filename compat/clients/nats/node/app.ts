@@ -5,15 +5,11 @@ import { jetstreamManager } from "@nats-io/jetstream";
 import { headers, type Msg, type NatsConnection, RequestError, wsconnect } from "@nats-io/nats-core";
 import { Svcm } from "@nats-io/services";
 import { connect as tcpConnect } from "@nats-io/transport-node";
-import { WebSocket } from "ws";
 import { expect, only, until } from "./scenarios.js";
 
 const [scenario, name, ...urls] = process.argv.slice(2);
 const timeout = 40_000;
 let turn = 0;
-
-// Node 20 has no WebSocket of its own.
-Object.assign(globalThis, { WebSocket });
 
 function connect(): Promise<NatsConnection> {
   const servers = urls[turn++ % urls.length];

@@ -1,6 +1,6 @@
 module walser/compat/telegraf
 
-go 1.26
+go 1.27.0
 
 require github.com/influxdata/telegraf v1.37.2
 

@@ -1,6 +1,6 @@
 module walser/compat/watermill
 
-go 1.26
+go 1.27.0
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.3

@@ -1,6 +1,6 @@
 module walser/compat/confluent_go_1_9
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/confluentinc/confluent-kafka-go v1.9.2

@@ -19,7 +19,7 @@ class PlatformaticAdapter(BridgeAdapter):
 
     def read_all(self, topics, count_each):
         # See `flows.table.LEFT_OUT`.
-        readable = [topic for topic in topics if not topic.endswith((".codec-zstd", ".codec-snappy"))]
+        readable = [topic for topic in topics if not topic.endswith(".codec-snappy")]
         return super().read_all(readable, count_each)
 
 

@@ -19,6 +19,10 @@ final class Login {
                 throw new UncheckedIOException(error);
             }
         }
+        // Only the bridge for version 2 has this class.
+        if (settings.containsKey("sasl.mechanism") && Login.class.getResource("ScramCredentials.class") != null) {
+            settings.put("sasl.client.callback.handler.class", "ScramCredentials");
+        }
         return settings;
     }
 }
