@@ -9,7 +9,8 @@ from pathlib import Path
 
 from harness import brokers, cache, install
 
-VERSION = "2.58.0"
+# Maven Central has no distribution of the latest release, 2.58.0.
+VERSION = "2.44.0"
 READY_SECONDS_MAX = 120
 # Queues and topics are created on demand, which is the default. The disk check is off, because it blocks all producers.
 CONFIGURATION = """<configuration xmlns="urn:activemq">
@@ -44,7 +45,7 @@ def unpack(directory: Path) -> None:
     install.need("mvn", "maven")
     with cache.lock(cache.CACHE / "maven.lock"):
         install.run("Artemis from Maven Central",
-                    ["mvn", "-q", "-B", "dependency:copy", f"-Dartifact=org.apache.artemis:apache-artemis:{VERSION}:tar.gz:bin",
+                    ["mvn", "-q", "-B", "dependency:copy", f"-Dartifact=org.apache.activemq:apache-artemis:{VERSION}:tar.gz:bin",
                      f"-DoutputDirectory={directory}"], cwd=directory)
     archive = next(directory.glob("*.tar.gz"))
     with tarfile.open(archive) as files:
