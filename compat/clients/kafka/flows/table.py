@@ -290,6 +290,7 @@ LACKS = {
         "group-cooperative": "@platformatic/kafka has no cooperative assignor",
         "rack": "@platformatic/kafka has no rack setting",
         "static": "@platformatic/kafka leaves the group when it closes, even with an instance id",
+        "fenced": "a fenced member of @platformatic/kafka joins again, and shows its user no error",
         "offset-reset": _PLATFORMATIC_RANGE,
         "retention-cut": _PLATFORMATIC_RANGE,
         "delete-cut": _PLATFORMATIC_RANGE,
@@ -366,9 +367,6 @@ LACKS = {
 # What a green cell does not cover, because the client cannot do it with any broker.
 LEFT_OUT = {
     "kcat": dict.fromkeys(("txn-commit", "txn-abort"), "with one topic instead of two: kcat writes to only one"),
-    "platformatic": {
-        "interop": "without snappy: its decoder fails on the framing that snappy-java and the Python clients write",
-    },
     "kafka-go": {
         "interop": "without lz4 from aiokafka and rskafka: pierrec/lz4 4.1.15, which kafka-go pins, rejects the "
                    "block checksums in their frames",

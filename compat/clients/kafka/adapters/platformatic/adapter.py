@@ -17,11 +17,6 @@ class PlatformaticAdapter(BridgeAdapter):
     eager = None
     reconnects = True
 
-    def read_all(self, topics, count_each):
-        # See `flows.table.LEFT_OUT`.
-        readable = [topic for topic in topics if not topic.endswith(".codec-snappy")]
-        return super().read_all(readable, count_each)
-
 
 def open_adapter(bootstrap, work):
     """The adapter of this client."""

@@ -125,7 +125,7 @@ async function take (stream, count, each) {
 async function readFrom (topic, count, offset, each) {
   const [first, last] = [await offsetAt(topic, ListOffsetTimestamps.EARLIEST), await offsetAt(topic, ListOffsetTimestamps.LATEST)]
   const start = offset === null ? first : offset
-  const consumer = groupConsumer(`${topic}.read-${++serial}`)
+  const consumer = groupConsumer(`${topic}.platformatic-read-${++serial}`)
   try {
     const stream = await consumer.consume({
       topics: [topic], mode: 'manual', offsets: [{ topic, partition: 0, offset: BigInt(start) }], autocommit: false, highWaterMark: 20000,
