@@ -164,13 +164,13 @@ test("old records are trimmed, and delayed ones are not denied", async ({ broker
   broker.run("topic create t -p 2 -c retention.ms=-1");
   broker.produce("t", numbered(10));
   await user.open(broker, "topics/t");
-  await user.press("Delete old records");
+  await user.press("Trim old records");
   await user.fill({ "Local time": "2025-03-01T12:00:07" }, "Preview");
-  await user.sees("This deletes 7 records.");
+  await user.sees("This deletes up to 7 records.");
   await user.audit();
   await user.press("Delete");
   await expect(user.rows("Records")).toHaveText([/k9/, /k8/, /k7/]);
-  await user.press("Delete old records");
+  await user.press("Trim old records");
   await user.fill({ Delete: "All records" }, "Preview", "Delete");
   await user.sees("This topic has no records.");
 
@@ -178,7 +178,7 @@ test("old records are trimmed, and delayed ones are not denied", async ({ broker
   broker.run("topic produce later -H walser-deliver-after=3000000", "tea");
   await user.open(broker, "topics/later");
   await user.sees("This topic has only delayed");
-  await user.press("Delete old records");
+  await user.press("Trim old records");
   await user.fill({ Delete: "All records" }, "Preview", "Delete");
   await user.isRefused("still waits for its delivery");
 });

@@ -39,7 +39,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
                 {Boolean(topic.data.open_letters) && " Its open dead letters can no longer be redriven."}
               </DeleteForm>
             </Action>
-            <Action text="Trim" title="Delete old records">
+            <Action text="Trim" title="Trim old records">
               <Trim topic={name} onDone={onSent} />
             </Action>
             <Action text="Produce" kind="primary">
