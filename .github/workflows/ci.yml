@@ -11,7 +11,7 @@ jobs:
     timeout-minutes: 90
     # The checks install Debian's packages, and make network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
