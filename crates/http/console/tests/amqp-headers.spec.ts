@@ -89,7 +89,14 @@ test("a consumer gets the headers that were edited in a resend", async ({ start,
   expect(got).not.toHaveProperty("gone");
 
   const { "amqp.properties": properties, ...copies } = await storedHeaders(broker, 1);
-  expect(copies).toEqual({ "correlation-id": "c1", "message-id": "second", tenant: "rïght", tries: "4", added: "new" });
+  expect(copies).toEqual({
+    "correlation-id": "c1",
+    "message-id": "second",
+    __TypeId__: "shop.Mail",
+    tenant: "rïght",
+    tries: "4",
+    added: "new",
+  });
   expect(properties).toContain("triesI\0\0\0\x04");
   const oldRoute = atob(FROM_PIKA[0]?.value_base64 ?? "").match(/routeF.*\xff/s)?.[0] ?? "missing";
   expect(properties).toContain(oldRoute.replace("eu", "us").replace("I\0\0\0\x01", "I\xff\xff\xff\xfe"));
