@@ -105,7 +105,7 @@ use contact::ISOLATED_AFTER;
 use data_directory::{Confirmation, DirectoryUse};
 use messages::Message;
 use node::Node;
-use types::Raft;
+use node::Raft;
 
 /// What a node has to do after opening its files, before it can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

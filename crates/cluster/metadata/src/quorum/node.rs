@@ -21,12 +21,14 @@ use super::messages::WireLogId;
 use super::peers::Peers;
 use super::published::PublishedImage;
 use super::sessions::Sessions;
-use super::state_machine::Snapshots;
+use super::state_machine::{Snapshots, StateMachine};
 use super::status::{PeerStatus, QuorumStatus};
-use super::types::{Raft, ServerMetrics, Types};
+use super::types::{ServerMetrics, Types};
 use crate::decide::defaults::ControllerDefaults;
 use crate::ids::NodeId;
 use crate::operation::{Operation, Outcome};
+
+pub(super) type Raft = openraft::Raft<Types, StateMachine>;
 
 /// How long a caller waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);

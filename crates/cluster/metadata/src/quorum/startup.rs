@@ -18,10 +18,10 @@ use super::contact::Contact;
 use super::controller::Controller;
 use super::data_directory::{DataDirectory, LogContent};
 use super::error::QuorumError;
-use super::node::{self, Node};
+use super::node::{self, Node, Raft};
 use super::opened::{OpenedFiles, StoredFiles};
 use super::peers::Peers;
-use super::types::{Raft, StoredMembership};
+use super::types::StoredMembership;
 use super::{
     Inner, Quorum, Running, StartMode, announcements, handlers, latency_stats, network, old_nodes,
     removals, sessions, tasks,

@@ -8,7 +8,6 @@ use openraft::impls::leader_id_adv;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
-use super::state_machine::StateMachine;
 use crate::ids::NodeId;
 use crate::record::MetadataRecord;
 
@@ -40,7 +39,7 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 /// A snapshot with the content of its file.
 pub(crate) type RaftSnapshot = alias::SnapshotOf<Types, Vec<u8>>;
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
 pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<Types>;
 
 /// The records of one entry, and the version of the image they were decided against. They are
