@@ -14,6 +14,7 @@ use futures_util::future::{join_all, try_join_all};
 use gateway::limits::{CALL_TIME_MAX, NODE_TIMEOUT};
 use gateway::link::{self, Validity};
 use gateway::{Result, incomplete_response, unavailable};
+use records::Offset;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -145,7 +146,8 @@ impl QueueManager {
             unseal_receiver,
         ));
 
-        let committed = timeout(NODE_TIMEOUT, wait_until_committed(&partition)).await;
+        let log_end = self.log_end(&partition).await?;
+        let committed = timeout(NODE_TIMEOUT, wait_until_committed(&partition, log_end)).await;
         committed.ok_or_else(|| unavailable("the replicas of the queue do not answer"))?;
         let count_request = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
         match self
@@ -158,6 +160,29 @@ impl QueueManager {
             }),
             _ => Err(incomplete_response()),
         }
+    }
+
+    /// Returns the log end offset of a partition, and opens its log if only that knows. An idle log
+    /// can be closed while its last records still wait for the followers.
+    async fn log_end(&self, partition: &Arc<Partition>) -> Result<Offset> {
+        if let Some(log) = partition.log_if_open() {
+            return Ok(log.log_end());
+        }
+        if let Some((_, end)) = partition.closed_log_offsets() {
+            return Ok(end);
+        }
+
+        let partition = partition.clone();
+        let opening = self
+            .internal_client
+            .replicas
+            .cold_reads
+            .run(move || partition.log());
+        Ok(opening
+            .await
+            .map_err(unavailable)?
+            .map_err(unavailable)?
+            .log_end())
     }
 
     /// Ends a seal whose caller does not delete the queue, so that the partition accepts messages
@@ -218,11 +243,8 @@ impl QueueManager {
 }
 
 /// Waits until all records of a sealed partition are committed, so that a count includes them.
-async fn wait_until_committed(partition: &Partition) {
-    while partition
-        .log_if_open()
-        .is_some_and(|log| partition.high_watermark() < log.log_end())
-    {
+async fn wait_until_committed(partition: &Partition, log_end: Offset) {
+    while partition.high_watermark() < log_end {
         sleep(SEAL_POLL_INTERVAL).await;
     }
 }
