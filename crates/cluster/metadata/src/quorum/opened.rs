@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use super::config::QuorumConfig;
 use super::error::QuorumError;
 use super::published::PublishedImage;
-use super::startup;
 use super::state_machine::{Snapshots, StateMachine};
 use super::types::{self, StoredMembership};
 use crate::files::error::FileError;
@@ -18,6 +17,7 @@ use crate::files::log::LogStore;
 use crate::files::snapshot::{self, Snapshot};
 use crate::files::writer::{self, KEEP_ALL, Writer};
 use crate::files::{committed, recovery, vote};
+use crate::ids::NodeId;
 use crate::limits::SEGMENT_BYTES_MAX;
 
 /// The opened files, ready to start the quorum on.
@@ -134,6 +134,13 @@ impl OpenedFiles {
     }
 }
 
+/// Whether `node` is the only member there ever was: the first entry has not been followed by
+/// another one about members.
+pub(super) fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
+    members.log_id().is_none_or(|id| id.index == 0)
+        && members.nodes().all(|(member, _)| *member == node)
+}
+
 /// Returns the `stored` vote, or the later one that a full disk has kept from its file.
 ///
 /// Only a node that is alone defers a vote ([`writer`]), and only one for itself. Its last entry
@@ -155,7 +162,7 @@ fn with_deferred_vote(
         Some(leader)
             if leader.node_id == node
                 && leader.term > stored.leader_id.term
-                && members.is_some_and(|members| startup::is_alone(node, &members)) =>
+                && members.is_some_and(|members| is_alone(node, &members)) =>
         {
             types::Vote::new_committed(leader.term, node)
         }

@@ -19,9 +19,8 @@ use super::controller::Controller;
 use super::data_directory::{DataDirectory, LogContent};
 use super::error::QuorumError;
 use super::node::{self, Node, Raft};
-use super::opened::{OpenedFiles, StoredFiles};
+use super::opened::{OpenedFiles, StoredFiles, is_alone};
 use super::peers::Peers;
-use super::types::StoredMembership;
 use super::{
     Inner, Quorum, Running, StartMode, announcements, handlers, latency_stats, network, old_nodes,
     removals, sessions, tasks,
@@ -86,13 +85,6 @@ impl StartMode {
         };
         Some(env.clock.monotonic() + remaining)
     }
-}
-
-/// Whether `node` is the only member there ever was: the first entry has not been followed by
-/// another one about members.
-pub(super) fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
-    members.log_id().is_none_or(|id| id.index == 0)
-        && members.nodes().all(|(member, _)| *member == node)
 }
 
 impl Quorum {
