@@ -38,16 +38,30 @@ fn subject<M: wire::Message + Generate>() -> (&'static str, Subject) {
     fn random<M: wire::Message + Generate>(version: i16, seed: u64) -> Bytes {
         let wire_version = M::version(version).expect("a version of the message");
         let message = M::generate(&mut Dice::new(seed), wire_version);
-        message.encode(version).expect("encodes").to_bytes().expect("in memory")
+        message
+            .encode(version)
+            .expect("encodes")
+            .to_bytes()
+            .expect("in memory")
     }
     fn again<M: wire::Message>(bytes: Bytes, version: i16) -> Result<(Bytes, String), String> {
         let message = M::decode_exact(bytes, version).map_err(|e| format!("cannot read: {e}"))?;
-        let encoded = message.encode(version).map_err(|e| format!("cannot write: {e}"))?;
+        let encoded = message
+            .encode(version)
+            .map_err(|e| format!("cannot write: {e}"))?;
         let bytes = encoded.to_bytes().ok_or("an external piece")?;
         Ok((bytes, format!("{message:?}")))
     }
     let (min, max) = M::VERSIONS.into_inner();
-    (M::NAME, Subject { min, max, random: random::<M>, again: again::<M> })
+    (
+        M::NAME,
+        Subject {
+            min,
+            max,
+            random: random::<M>,
+            again: again::<M>,
+        },
+    )
 }
 
 fn subjects() -> BTreeMap<&'static str, Subject> {
@@ -73,8 +87,13 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Bytes {
-    let pairs = text.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).expect("ASCII"));
-    pairs.map(|pair| u8::from_str_radix(pair, 16).expect("hexadecimal")).collect()
+    let pairs = text
+        .as_bytes()
+        .chunks(2)
+        .map(|pair| std::str::from_utf8(pair).expect("ASCII"));
+    pairs
+        .map(|pair| u8::from_str_radix(pair, 16).expect("hexadecimal"))
+        .collect()
 }
 
 /// Gives Kafka the messages, one per line, and returns its output.
@@ -82,9 +101,17 @@ fn kafka(messages: &str) -> String {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("messages.txt");
     std::fs::write(&file, messages).expect("a file in the target directory");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/kafka.py");
-    let run = Command::new("python3").arg(script).arg(&file).stderr(Stdio::inherit()).output();
+    let run = Command::new("python3")
+        .arg(script)
+        .arg(&file)
+        .stderr(Stdio::inherit())
+        .output();
     let run = run.expect("python3 can be started");
-    assert!(run.status.success(), "{script}: {}; its output is above", run.status);
+    assert!(
+        run.status.success(),
+        "{script}: {}; its output is above",
+        run.status
+    );
     String::from_utf8(run.stdout).expect("UTF-8")
 }
 
@@ -159,23 +186,40 @@ fn kafka_reads_what_we_write_and_we_what_kafka_writes() {
         }
     }
     assert_eq!(returned.len(), 0, "messages that Kafka did not answer");
-    let faults = faults.iter().map(|((name, version), words)| format!("{name} {version}: {words}"));
+    let faults = faults
+        .iter()
+        .map(|((name, version), words)| format!("{name} {version}: {words}"));
     let faults: Vec<String> = faults.collect();
-    assert!(faults.is_empty(), "{} forms differ\n{}", faults.len(), faults.join("\n\n"));
+    assert!(
+        faults.is_empty(),
+        "{} forms differ\n{}",
+        faults.len(),
+        faults.join("\n\n")
+    );
 
     let ours: BTreeSet<Form> = sent.into_iter().map(|(form, _)| form).collect();
     assert_eq!(ours, sampled, "messages and versions");
     assert_eq!(our_apis(), apis, "keys, names and stable versions");
-    assert_eq!(our_headers(), headers, "headers: key, version, of the request, of the response");
+    assert_eq!(
+        our_headers(),
+        headers,
+        "headers: key, version, of the request, of the response"
+    );
 }
 
 /// Whether the `Debug` text of a message has this field with this value, `name: value`.
 fn shows(message: &str, fact: &str) -> bool {
     let (name, value) = fact.split_once(": ").expect("a name and a value");
-    let forms = [format!(" {name}: {value}"), format!(" {name}: Some({value})")];
+    let forms = [
+        format!(" {name}: {value}"),
+        format!(" {name}: Some({value})"),
+    ];
     forms.iter().any(|form| {
-        let ends = message.match_indices(form.as_str()).map(|(at, _)| &message[at + form.len()..]);
-        ends.into_iter().any(|after| after.starts_with(", ") || after.starts_with(" }"))
+        let ends = message
+            .match_indices(form.as_str())
+            .map(|(at, _)| &message[at + form.len()..]);
+        ends.into_iter()
+            .any(|after| after.starts_with(", ") || after.starts_with(" }"))
     })
 }
 

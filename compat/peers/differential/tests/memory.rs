@@ -60,7 +60,10 @@ fn decode_within<M: wire::Message>(bytes: Vec<u8>, version: i16, limit: usize, c
     let peak = peak_of(|| {
         let _ = M::decode(&mut bytes, version);
     });
-    assert!(peak <= limit, "{case}: {peak} bytes of memory for {len} bytes, {limit} allowed");
+    assert!(
+        peak <= limit,
+        "{case}: {peak} bytes of memory for {len} bytes, {limit} allowed"
+    );
 }
 
 trait Check {
@@ -88,7 +91,10 @@ fn every_message<C: Check>() {
 
 #[test]
 fn the_allocator_counts() {
-    assert_eq!(peak_of(|| drop(std::hint::black_box(vec![0_u8; 12_345]))), 12_345);
+    assert_eq!(
+        peak_of(|| drop(std::hint::black_box(vec![0_u8; 12_345]))),
+        12_345
+    );
     let sum = peak_of(|| {
         let one = std::hint::black_box(vec![0_u8; 1000]);
         drop(one);
@@ -106,7 +112,11 @@ fn a_declared_length_allocates_nothing() {
         fn check<M: wire::Message + Generate>(version: i16, case: &str) {
             let wire_version = M::version(version).expect("a version of the message");
             let message = M::generate(&mut Dice::new(3), wire_version);
-            let bytes = message.encode(version).expect("encodes").to_bytes().expect("in memory");
+            let bytes = message
+                .encode(version)
+                .expect("encodes")
+                .to_bytes()
+                .expect("in memory");
             let huge: &[u8] = if wire_version.flexible() {
                 &[0x81, 0x94, 0xeb, 0xdc, 0x03]
             } else {

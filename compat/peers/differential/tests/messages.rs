@@ -1,8 +1,7 @@
 //! Compares every message of `wire`, in every version, with the `kafka-protocol` crate.
 //!
 //! We encode a random message, and the crate decodes and encodes it. The bytes must be the same,
-//! and decode to the same message. [`NOT_THEIRS`] lists the versions that the crate lacks; the list
-//! must be exact, so none is left out silently. `tests/kafka.rs` covers them all.
+//! and decode to the same message. The crate has to know every version.
 
 use bytes::BytesMut;
 use kafka_protocol::messages as theirs;
@@ -12,38 +11,6 @@ use wire::messages as ours;
 
 /// How many random values there are for each message and version.
 const ROUNDS: u64 = 200;
-
-/// Versions that the crate does not have.
-const NOT_THEIRS: &[(&str, i16)] = &[
-    ("ListOffsetsRequest", 11),
-    ("ListOffsetsResponse", 11),
-    ("OffsetCommitRequest", 10),
-    ("OffsetFetchRequest", 10),
-    ("ApiVersionsRequest", 5),
-    ("ApiVersionsResponse", 5),
-    ("WriteTxnMarkersRequest", 2),
-    ("WriteTxnMarkersResponse", 2),
-    ("TxnOffsetCommitRequest", 6),
-    ("TxnOffsetCommitResponse", 6),
-    ("DescribeLogDirsRequest", 5),
-    ("DescribeLogDirsResponse", 5),
-    ("DeleteGroupsRequest", 3),
-    ("DeleteGroupsResponse", 3),
-    ("BrokerHeartbeatRequest", 2),
-    ("BrokerHeartbeatResponse", 2),
-    ("ShareFetchRequest", 2),
-    ("ShareFetchResponse", 2),
-    ("ShareAcknowledgeRequest", 2),
-    ("ShareAcknowledgeResponse", 2),
-    ("AddRaftVoterRequest", 1),
-    ("AddRaftVoterResponse", 1),
-    ("WriteShareGroupStateRequest", 1),
-    ("WriteShareGroupStateResponse", 1),
-    ("ReadShareGroupStateSummaryRequest", 1),
-    ("ReadShareGroupStateSummaryResponse", 1),
-    ("DescribeShareGroupOffsetsRequest", 1),
-    ("DescribeShareGroupOffsetsResponse", 1),
-];
 
 /// The result for one message.
 struct Outcome {
@@ -64,7 +31,9 @@ where
         for seed in 0..ROUNDS {
             if let Err(fault) = round::<O, T>(version, seed) {
                 let name = O::NAME;
-                outcome.faults.push(format!("{name} version {version} seed {seed}: {fault}"));
+                outcome
+                    .faults
+                    .push(format!("{name} version {version} seed {seed}: {fault}"));
                 break;
             }
         }
@@ -78,19 +47,28 @@ where
 {
     let wire_version = O::version(version).ok_or("not a version of ours")?;
     let message = O::generate(&mut Dice::new(seed), wire_version);
-    let encoded = message.encode(version).map_err(|e| format!("we cannot encode: {e}"))?;
+    let encoded = message
+        .encode(version)
+        .map_err(|e| format!("we cannot encode: {e}"))?;
     let encoded = encoded.to_bytes().ok_or("an external piece")?;
 
     let mut left = encoded.clone();
     let read = T::decode(&mut left, version).map_err(|e| format!("they cannot decode: {e}"))?;
     if !left.is_empty() {
-        return Err(format!("they leave {} of {} bytes", left.len(), encoded.len()));
+        return Err(format!(
+            "they leave {} of {} bytes",
+            left.len(),
+            encoded.len()
+        ));
     }
     let mut again = BytesMut::new();
-    read.encode(&mut again, version).map_err(|e| format!("they cannot encode: {e}"))?;
+    read.encode(&mut again, version)
+        .map_err(|e| format!("they cannot encode: {e}"))?;
     let again = again.freeze();
     if again != encoded {
-        return Err(format!("ours   {encoded:?}\ntheirs {again:?}\nof {message:?}"));
+        return Err(format!(
+            "ours   {encoded:?}\ntheirs {again:?}\nof {message:?}"
+        ));
     }
     let back = O::decode_exact(again, version).map_err(|e| format!("we cannot decode: {e}"))?;
     if back != message {
@@ -101,7 +79,10 @@ where
 
 #[test]
 fn every_message_is_the_same_to_both() {
-    let mut outcome = Outcome { not_theirs: Vec::new(), faults: Vec::new() };
+    let mut outcome = Outcome {
+        not_theirs: Vec::new(),
+        faults: Vec::new(),
+    };
     // The crate has no streams groups, and nothing of Kafka 4.4.
     macro_rules! pair {
         (StreamsGroupHeartbeat, $request:ident, $response:ident) => {};
@@ -126,7 +107,7 @@ fn every_message_is_the_same_to_both() {
     compare::<ours::ConsumerProtocolAssignment, theirs::ConsumerProtocolAssignment>(&mut outcome);
 
     assert!(outcome.faults.is_empty(), "{}", outcome.faults.join("\n\n"));
-    assert_eq!(outcome.not_theirs, NOT_THEIRS, "versions only we have");
+    assert_eq!(outcome.not_theirs, [], "versions only we have");
 }
 
 #[test]
@@ -138,8 +119,10 @@ fn headers_are_the_same_to_both() {
             continue;
         };
         for version in key.versions() {
-            let request =
-                (key.request_header_version(version), key.response_header_version(version));
+            let request = (
+                key.request_header_version(version),
+                key.response_header_version(version),
+            );
             let expected = (
                 their_key.request_header_version(version),
                 their_key.response_header_version(version),
@@ -147,8 +130,8 @@ fn headers_are_the_same_to_both() {
             assert_eq!(request, expected, "{key} version {version}");
         }
     }
-    // The crate leaves out removed codes, and is older than streams groups.
-    assert_eq!(not_theirs, [4, 5, 6, 7, 88, 89, 93, 94], "keys only we have");
+    // The crate leaves out removed codes.
+    assert_eq!(not_theirs, [4, 5, 6, 7], "keys only we have");
     let request = ours::HeartbeatRequest::default();
     for version in [0, 4] {
         let frame = wire::frame::encode_request(version, 77, Some("me"), &request);
@@ -156,9 +139,18 @@ fn headers_are_the_same_to_both() {
         let mut body = frame.slice(wire::frame::LEN_SIZE..);
         let header_version = theirs::ApiKey::Heartbeat.request_header_version(version);
         let header = theirs::RequestHeader::decode(&mut body, header_version).expect("decodes");
-        assert_eq!((header.correlation_id, header.request_api_version), (77, version));
-        assert_eq!(header.client_id.as_deref().map(|id| id.as_bytes()), Some(&b"me"[..]));
-        assert_eq!(wire::Message::decode_exact(body, version), Ok(request.clone()));
+        assert_eq!(
+            (header.correlation_id, header.request_api_version),
+            (77, version)
+        );
+        assert_eq!(
+            header.client_id.as_deref().map(|id| id.as_bytes()),
+            Some(&b"me"[..])
+        );
+        assert_eq!(
+            wire::Message::decode_exact(body, version),
+            Ok(request.clone())
+        );
     }
 }
 
@@ -177,7 +169,7 @@ fn error_codes_are_the_same_to_both() {
             }
         }
     }
-    assert_eq!(not_theirs, [0, 134, 135, 136], "codes only we have");
+    assert_eq!(not_theirs, [0], "codes only we have");
     // Kafka 4.3 has made ConcurrentTransactions retriable.
     assert_eq!(retriable_differs, [51], "retriable to one only");
 }
