@@ -57,9 +57,8 @@ impl IntegrityChecks {
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
             self.running.remove(&replica);
             if is_intact {
-                // No planning pass of the balancer has used this result yet.
-                let is_needed = false;
-                self.verified_replicas.insert(replica, is_needed);
+                // `false`: no planning pass of the balancer has used this result yet.
+                self.verified_replicas.insert(replica, false);
             }
         }
         self.running.len() < running_before
