@@ -446,8 +446,12 @@ impl ClaimCollector {
             expired_end(partition, &log, *high_watermark)?
         };
         let unexpired = needs::all_offsets_from(expired_below);
-        let mut needed =
-            &(&claimed | &unexpired) | &self.delays.claimed_offsets(partition, &log, expired_below);
+        let needed_by_others = &claimed | &unexpired;
+        let others_start = first_offset_of(&needed_by_others);
+        let needed_by_timers =
+            self.delays
+                .claimed_offsets(partition, &log, others_start, expired_below);
+        let mut needed = &needed_by_others | &needed_by_timers;
         tracing::debug!(partition = ?partition.id(), ?claimed, ?needed, "worked out what stays");
         let start = first_offset_of(&needed);
         let tail_start = needed.last().map_or(expired_below, |range| range.start);

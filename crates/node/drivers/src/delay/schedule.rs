@@ -211,17 +211,17 @@ impl DelaySchedule {
     }
 
     /// Makes the next step write a snapshot of the delayed records' timers, if that may let
-    /// retention delete records below `end`. Returns whether it will.
+    /// retention delete records in `offsets`. Returns whether it will.
     ///
-    /// That is so if a waiting record holds the log start back, and the last snapshot does not
-    /// reach `end`. A snapshot shows the gaps between waiting records, which can be deleted.
-    pub fn plan_snapshot(&mut self, end: Offset) -> bool {
+    /// That is so if a claim holds the log start back at their start, and the last snapshot does not
+    /// reach their end. A snapshot shows the gaps between waiting records, which can be deleted.
+    pub fn plan_snapshot(&mut self, offsets: std::ops::Range<Offset>) -> bool {
         let snapshot_end = self
             .snapshot
             .as_ref()
             .map_or(Offset::ZERO, |(timers, _)| timers.scanned_end());
         let is_worth_it =
-            self.first_waiting_offset() < end && snapshot_end < end.min(self.timers.scanned_end());
+            !offsets.is_empty() && snapshot_end < offsets.end.min(self.timers.scanned_end());
         if is_worth_it {
             self.bytes_since_snapshot = SNAPSHOT_INTERVAL_BYTES;
         }

@@ -206,8 +206,11 @@ impl Delays {
     }
 
     /// The offsets of a partition that delayed delivery still needs, so that retention has to keep
-    /// them. That is everything from the first waiting record on, except for some gaps. Those are
-    /// the ranges without waiting records in the last acknowledged snapshot of the timers.
+    /// them. That is everything from the new log start on, except for some gaps. Those are the
+    /// ranges without waiting records in the last acknowledged snapshot of the timers.
+    ///
+    /// Other readers keep the log from `others_start` on. A delivered record may stay there too,
+    /// and without its checkpoint or a snapshot, the next leader would deliver it again.
     ///
     /// Retention would like to delete up to `deletable_end`. If the result prevents that, this asks
     /// for a new snapshot, so that a later call returns less.
@@ -215,10 +218,15 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
         log: &Log,
+        others_start: Offset,
         deletable_end: Offset,
     ) -> OffsetSet {
-        let mut claims =
-            OffsetSet::from_iter([self.first_undelivered_offset(partition, log)..Offset::MAX]);
+        let mut start = self.first_undelivered_offset(partition, log);
+        if partition.delays_delivery() {
+            start = start.min(others_start);
+        }
+
+        let mut claims = OffsetSet::from_iter([start..Offset::MAX]);
         if partition.is_mirror() && partition.delays_delivery() {
             // After a failed read, everything stays claimed.
             for gap in DelaySchedule::unneeded_ranges_of_mirror(partition, log.log_start())
@@ -232,7 +240,7 @@ impl Delays {
             for gap in schedule.unneeded_ranges() {
                 claims.remove(gap);
             }
-            if schedule.plan_snapshot(deletable_end.min(log.active_base_offset())) {
+            if schedule.plan_snapshot(start..deletable_end.min(log.active_base_offset())) {
                 worker.wakeup.notify_one();
             }
         }
