@@ -50,6 +50,8 @@ pub(super) fn replay<M: Machine>(
                 env::thread::pause(REPAIR_POLL_INTERVAL);
                 continue;
             }
+            // A replica that is copied anew no longer waits for a repair, but nothing is lost.
+            Err(error) if !partition.is_leader() => return Err(error.to_string()),
             Err(ReadError::Quarantined { damage, .. }) => {
                 log_lost_records::<M>(partition, damage.start_offset..damage.end_offset);
                 machine.skip_damaged(damage.end_offset.0 - damage.start_offset.0);
