@@ -110,8 +110,8 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()
     {
-        // The new member's entry would wait for that vote, and so block the deletions that free
-        // space. The caller introduces itself again.
+        // A full disk keeps this node's vote from its file. The new member's entry would wait for
+        // it, and so block the deletions that free space. The caller introduces itself again.
         if node
             .is_vote_blocked
             .load(std::sync::atomic::Ordering::Acquire)

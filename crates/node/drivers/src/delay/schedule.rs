@@ -213,8 +213,8 @@ impl DelaySchedule {
     /// Makes the next step write a snapshot of the delayed records' timers, if that may let
     /// retention delete records in `offsets`. Returns whether it will.
     ///
-    /// That is so if a claim holds the log start back at their start, and the last snapshot does not
-    /// reach their end. A snapshot shows the gaps between waiting records, which can be deleted.
+    /// `offsets` begins where a claim holds the log start back. A snapshot helps unless the last
+    /// one reaches the range's end. It shows the gaps between waiting records, which can be freed.
     pub fn plan_snapshot(&mut self, offsets: std::ops::Range<Offset>) -> bool {
         let snapshot_end = self
             .snapshot

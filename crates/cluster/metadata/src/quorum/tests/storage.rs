@@ -252,7 +252,8 @@ async fn a_vote_older_than_the_log_is_damage_once_there_are_other_members() {
 #[test]
 fn votes_and_log_ids_are_ordered_by_term_and_then_by_node() {
     use types::{Vote, log_id};
-    let (low, high) = (NodeId(1), NodeId(2));
+    let low = NodeId(1);
+    let high = NodeId(2);
     assert!(Vote::new(1, low) < Vote::new_committed(1, low));
     assert!(Vote::new_committed(1, low) < Vote::new(1, high));
     assert!(Vote::new_committed(1, high) < Vote::new(2, low));
