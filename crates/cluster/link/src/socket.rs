@@ -89,6 +89,12 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
+    /// The bytes that have arrived and are not taken yet.
+    #[must_use]
+    pub fn buffered_len(&self) -> usize {
+        self.buffer.len()
+    }
+
     fn next_len(&self) -> Option<usize> {
         usize::try_from(u32::from_be_bytes(*self.buffer.first_chunk()?)).ok()
     }

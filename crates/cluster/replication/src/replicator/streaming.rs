@@ -14,7 +14,8 @@ use super::fetcher::{ConnectionParams, Fetcher};
 use super::followed::{FollowedPartitions, RETRY_AFTER};
 use super::frames::{FollowerReport, HEARTBEAT_INTERVAL, Hello, WirePosition, decode_response};
 
-/// A leader has failed if no response is complete for so many heartbeats.
+/// A leader has failed if no byte arrives for so many heartbeats. A whole response may take longer,
+/// or a follower behind a slow link would never catch up.
 const MISSED_HEARTBEATS_MAX: u32 = 12;
 
 impl Fetcher {
@@ -37,6 +38,7 @@ impl Fetcher {
         let mut frames = FrameReader::with_limit(usize::MAX);
         let mut heartbeat_timer = Timer::at(Deadline::after(HEARTBEAT_INTERVAL));
         let mut missed_heartbeats = 0;
+        let mut buffered_at_heartbeat = 0;
         let mut is_woken = true;
         partitions.reset_for_new_session();
 
@@ -70,7 +72,9 @@ impl Fetcher {
                 () = poll_fn(|context| heartbeat_timer.poll(context)) => {
                     heartbeat_timer.set(Deadline::after(HEARTBEAT_INTERVAL));
                     partitions.flush_unacknowledged();
-                    missed_heartbeats += 1;
+                    let is_receiving = frames.buffered_len() > buffered_at_heartbeat;
+                    buffered_at_heartbeat = frames.buffered_len();
+                    missed_heartbeats = if is_receiving { 0 } else { missed_heartbeats + 1 };
                     is_woken = true;
                 }
                 () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}

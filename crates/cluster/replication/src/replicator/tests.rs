@@ -50,6 +50,8 @@ struct Node {
     partitions: Mutex<HashMap<i32, Arc<Partition>>>,
     /// Nobody can reach the node, and it reaches nobody.
     is_cut_off: AtomicBool,
+    /// The node sends batches at 128 KiB a second.
+    is_slow: AtomicBool,
     /// Positions that followers named or acknowledged here.
     positions: AtomicUsize,
 }
@@ -113,10 +115,12 @@ impl Wire {
                 .await
                 .ok()?;
             for records in parts.iter().flat_map(|part| &part.outcome) {
-                socket
-                    .write_all(&records.slice.load().unwrap())
-                    .await
-                    .ok()?;
+                for chunk in records.slice.load().unwrap().chunks(16 << 10) {
+                    socket.write_all(chunk).await.ok()?;
+                    if node.is_slow.load(Ordering::Acquire) {
+                        env::clock::sleep(Duration::from_millis(125)).await;
+                    }
+                }
             }
         }
     }
@@ -236,6 +240,7 @@ impl Node {
             replicator: Replicator::with_network(env, NodeId(id), socket),
             partitions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
             positions: AtomicUsize::new(0),
         });
         wires.0.lock().insert(id.to_string(), Arc::downgrade(&node));

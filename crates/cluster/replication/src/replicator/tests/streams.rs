@@ -194,3 +194,13 @@ async fn a_paused_leader_replicates_and_acknowledges_nothing() {
     assert_eq!(outcome(&leader, &appended).await, Ok(()));
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_behind_a_slow_link_gets_a_response_that_takes_eight_seconds() {
+    let cluster = Cluster::with(1, Durability::Relaxed);
+    let leader = &cluster.nodes[0];
+    leader.is_slow.store(true, Ordering::Release);
+    let appended = leader.append(0, &"x".repeat(1_000_000)).unwrap();
+    assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
+    cluster.stop().await;
+}
