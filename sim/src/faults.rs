@@ -2,6 +2,7 @@
 
 mod damage;
 mod fault;
+mod straggler;
 
 use std::time::Duration;
 
@@ -119,6 +120,10 @@ impl FaultInjector {
     /// Injects a fault on one node, for a random duration. For a rollback of the disk, it runs the
     /// simulation until the node is in sync again, so that no other fault begins meanwhile.
     fn inject(&mut self, world: &mut World, kind: FaultKind, node: usize) -> Result<()> {
+        if kind == FaultKind::Straggler {
+            return self.cut_power_of_straggler(world, node);
+        }
+
         // A run destroys data at most once, and has at most one clock jump and one new node.
         if kind.destroys_data() {
             self.enabled_kinds.retain(|other| !other.destroys_data());
@@ -169,7 +174,7 @@ impl FaultInjector {
     /// or two faults that end its process.
     fn is_allowed(&self, world: &World, kind: FaultKind, node: usize) -> bool {
         // The other replicas must have all the data that this fault destroys.
-        if kind.destroys_data() {
+        if kind.destroys_data() || kind == FaultKind::Straggler {
             return self.active_faults.is_empty() && replicas::check_in_sync(world).is_ok();
         }
         // A node cannot create its data directory on a full disk.

@@ -3,22 +3,21 @@
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use env::File;
+use parking_lot::Mutex;
+
+use crate::history;
 
 /// How long a slow sync takes.
 pub(crate) const SYNC_TIME: Duration = Duration::from_millis(200);
 
-static IS_SLOW: AtomicBool = AtomicBool::new(false);
+static SLOW_HOSTS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
 
-pub(crate) fn slow_down_syncs() {
-    IS_SLOW.store(true, Ordering::Relaxed);
-}
-
-pub(crate) fn restore_sync_speed() {
-    IS_SLOW.store(false, Ordering::Relaxed);
+/// Slows the syncs of these hosts, and of no others.
+pub(crate) fn set_slow_hosts(hosts: impl IntoIterator<Item = usize>) {
+    *SLOW_HOSTS.lock() = Vec::from_iter(hosts);
 }
 
 /// A file of a journal. Other threads run during its sync, which would block the simulator if they
@@ -29,7 +28,8 @@ pub(crate) struct JournalFile(pub Arc<dyn File>);
 
 impl File for JournalFile {
     fn sync_data(&self) -> io::Result<()> {
-        if IS_SLOW.load(Ordering::Relaxed) {
+        let is_slow = SLOW_HOSTS.lock().contains(&history::running_host());
+        if is_slow {
             env::thread::pause(SYNC_TIME);
         }
         self.0.sync_data()

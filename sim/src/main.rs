@@ -52,6 +52,8 @@ fn run() -> Result<()> {
         Plan::for_syncs()
     } else if has_flag("--hold-requests") {
         Plan::for_late_requests()
+    } else if has_flag("--stragglers") {
+        Plan::for_stragglers()
     } else {
         Plan::random()
     }));

@@ -72,6 +72,8 @@ impl Site {
 pub(crate) struct Plan {
     /// The number of nodes that form the main cluster at the start.
     pub size: usize,
+    /// That of the topics which the workloads on Kafka's protocol create.
+    pub replication_factor: usize,
     pub workloads: Vec<Workload>,
     pub faults: Vec<FaultKind>,
     pub has_tiers: bool,
@@ -112,6 +114,7 @@ impl Plan {
 
         let mut plan = Plan {
             size: random::pick(&[3, 3, 3, 3, 4, 5]),
+            replication_factor: 3,
             workloads: Workload::ALL
                 .into_iter()
                 .filter(|_| random::one_in(6))
@@ -145,7 +148,32 @@ impl Plan {
         if random::one_in(6) {
             plan.workloads.push(Workload::Claims);
         }
+        if random::one_in(3) {
+            plan.faults.push(FaultKind::Straggler);
+        }
         plan
+    }
+
+    /// A plan in which stragglers lose committed records again and again. Each node has a replica
+    /// of the workloads' topics. A node may also be drained, or lose its disk.
+    pub(crate) fn for_stragglers() -> Plan {
+        let plan = Plan::random();
+        let mut faults = vec![FaultKind::Straggler; 4];
+        faults.extend(
+            [FaultKind::Wipe, FaultKind::Drain]
+                .into_iter()
+                .filter(|_| random::one_in(3)),
+        );
+        Plan {
+            replication_factor: plan.size,
+            faults,
+            has_mirror: false,
+            // A straggler would fill a tiny window at once.
+            has_tiny_limits: false,
+            faulty_time: Duration::from_secs(10),
+            loses_one_in: None,
+            ..plan
+        }
     }
 
     /// A plan that tests requests which arrive after their node was fenced: three nodes are
@@ -171,6 +199,7 @@ impl Plan {
             .filter_map(|(name, values)| Some(format!("{name}={}", values.last()?)));
         Plan {
             size: 3,
+            replication_factor: 3,
             workloads: Workload::ALL
                 .into_iter()
                 .filter(|workload| *workload != Workload::Backups)

@@ -11,8 +11,8 @@ use records::Offset;
 use crate::plan::Site;
 use crate::world::World;
 
-/// Checks that each node is ready, and sees all nodes alive and all partitions with three replicas
-/// in sync.
+/// Checks that each node is ready, and sees all nodes alive and all partitions with all their
+/// replicas in sync.
 pub(crate) fn check_in_sync(world: &World) -> Result<()> {
     for (node, host) in &world.hosts {
         let gateway = host
@@ -40,8 +40,8 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
         for topic in image.topics() {
             for partition in topic.partitions.iter() {
                 let is_fully_replicated = partition.leader.is_some()
-                    && partition.replicas.len() == 3
-                    && partition.isr.len() == 3;
+                    && [3, world.plan.replication_factor].contains(&partition.replicas.len())
+                    && partition.is_fully_in_sync();
                 ensure!(
                     is_fully_replicated,
                     "node {node} sees in {}: {partition:?}",

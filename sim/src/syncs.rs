@@ -1,8 +1,8 @@
 //! Counts the syncs in a row that each kind of acknowledgement waits for.
 //!
 //! In this run, nothing fails, and each sync of a journal takes much longer than everything else.
-//! All workloads run at once, so a request also meets the commits of others. Afterwards, the links
-//! between the nodes are slow instead.
+//! All workloads run at once, so a request also meets the commits of others. Afterwards, only one
+//! node at a time has slow syncs, and then the links between the nodes are slow instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +20,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The journals first have to notice that their disks are slow.
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(20);
+const STRAGGLER_MEASUREMENT_TIME: Duration = Duration::from_secs(4);
 /// How much longer than its syncs an acknowledgement may take. A commit waits for the one before
 /// it, and messages take time too.
 const RATIO_MAX: f64 = 1.4;
@@ -61,11 +62,15 @@ pub(crate) async fn record_latency<T, E>(
 /// Checks for how many disk syncs, and then for how many network round trips, each kind of
 /// acknowledgement waits. To count them, it makes each sync and then each link very slow.
 pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
-    journal_file::slow_down_syncs();
-    check_latencies(world, "syncs", SYNC_TIME, EXPECTED_SYNCS)?;
-    journal_file::restore_sync_speed();
-
     let nodes = 1..=world.plan.size;
+    journal_file::set_slow_hosts(nodes.clone());
+    check_latencies(world, "syncs", SYNC_TIME, EXPECTED_SYNCS)?;
+    for node in nodes.clone() {
+        journal_file::set_slow_hosts([node]);
+        check_straggler_delays_nothing(world, node)?;
+    }
+    journal_file::set_slow_hosts([]);
+
     for link in nodes
         .clone()
         .flat_map(|from| nodes.clone().map(move |to| Link { from, to }))
@@ -82,6 +87,34 @@ pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
     )
 }
 
+/// Runs the simulation for a warm-up, and then for `duration`. Returns the latencies of the latter.
+fn measure_latencies(
+    world: &mut World,
+    duration: Duration,
+) -> Result<BTreeMap<&'static str, Vec<Duration>>> {
+    world.run_for(WARM_UP)?;
+    *LATENCIES.lock() = Some(BTreeMap::new());
+    world.run_for(duration)?;
+    Ok(LATENCIES.lock().take().unwrap_or_default())
+}
+
+/// Checks that nine of ten acknowledgements of each kind do not wait for the slow syncs of `node`,
+/// which leads some partitions and follows in the others.
+fn check_straggler_delays_nothing(world: &mut World, node: usize) -> Result<()> {
+    for (name, mut latencies) in measure_latencies(world, STRAGGLER_MEASUREMENT_TIME)? {
+        latencies.sort();
+        let latency = latencies[latencies.len() * 9 / 10];
+        ensure!(
+            latency < SYNC_TIME,
+            "{name} takes {latency:?} while only node {node} syncs slowly"
+        );
+    }
+    history::print(&format!(
+        "no acknowledgement waits for the syncs of node {node}"
+    ));
+    Ok(())
+}
+
 /// Runs the simulation, and checks that the median latency of each named acknowledgement is its
 /// expected count of `unit`, each of which takes `unit_time`.
 fn check_latencies(
@@ -90,12 +123,7 @@ fn check_latencies(
     unit_time: Duration,
     expected_counts: &[(&str, u8)],
 ) -> Result<()> {
-    for time in [WARM_UP, MEASUREMENT_TIME] {
-        // Each phase starts afresh, which drops the latencies of the warm-up.
-        *LATENCIES.lock() = Some(BTreeMap::new());
-        world.run_for(time)?;
-    }
-    let mut latencies_by_name = LATENCIES.lock().take().unwrap_or_default();
+    let mut latencies_by_name = measure_latencies(world, MEASUREMENT_TIME)?;
 
     let mut failures = Vec::new();
     for &(name, expected_count) in expected_counts {

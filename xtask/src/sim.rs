@@ -22,6 +22,7 @@ It also counts the syncs that each acknowledgement waits for.
   --from SEED   the first of those; the default is 1
   --hold-requests
                 makes each seed of a series fence nodes while they purge a queue
+  --stragglers  makes each seed of a series cut the power of replicas that have not synced
   --accept-late-requests
                 takes out the link's check, so some seeds of a series have to fail
   --twice       runs each twice, and demands the same hash
@@ -37,6 +38,11 @@ const REQUIRED_COUNTERS: &str = "actors amqp delays groups half_messages kafka p
 const ACCEPT_LATE: &str = "--accept-late-requests";
 
 const HOLD_REQUESTS: &str = "--hold-requests";
+
+const STRAGGLERS: &str = "--stragglers";
+
+/// CI runs so many seeds of [`STRAGGLERS`].
+const STRAGGLER_SEEDS: u64 = 4;
 
 /// So many seeds of [`HOLD_REQUESTS`] may run until one finds a late request.
 const LATE_REQUEST_SEEDS_MAX: u64 = 40;
@@ -92,6 +98,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "--from" => options.first_seed = Some(parse_number()?),
             ACCEPT_LATE => options.flags.push(ACCEPT_LATE),
             HOLD_REQUESTS => options.flags.push(HOLD_REQUESTS),
+            STRAGGLERS => options.flags.push(STRAGGLERS),
             "--twice" => options.repetition = Repetition::Twice,
             "--help" | "-h" => {
                 println!("{HELP}");
@@ -157,6 +164,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "no seed of sim/seeds.txt reaches {missing_counters:?}; add one"
         );
         simulator.check_late_request_detection()?;
+        simulator.check_stragglers()?;
         summary.has_passed()
     };
     Ok(if has_passed {
@@ -255,6 +263,18 @@ impl Simulator {
         bail!(
             "no seed finds a late request, so the simulation proves nothing about the link; see docs/design/simulation.md"
         )
+    }
+
+    /// Checks that stragglers lose committed records in power cuts, and that no client notices.
+    fn check_stragglers(mut self) -> Result<()> {
+        self.flags = vec![STRAGGLERS];
+        let summary = self.run_all(1..=STRAGGLER_SEEDS, Repetition::Once)?;
+        ensure!(summary.has_passed(), "a seed fails with {STRAGGLERS}");
+        ensure!(
+            summary.counter_sums.contains_key("straggler_losses"),
+            "no straggler has lost a committed record, so these seeds prove nothing about elections"
+        );
+        Ok(())
     }
 
     /// Runs a seed, and returns its last line, which says whether it has passed.

@@ -115,7 +115,7 @@ impl ActiveFault {
                     speed.extra_ms_max = random::pick(&[50, 500]);
                 });
             }
-            FaultKind::HungDisk => {
+            FaultKind::HungDisk | FaultKind::Straggler => {
                 threads::update_disk_speed(self.node, |speed| speed.is_hung = true);
             }
             FaultKind::FullDisk => {
@@ -164,7 +164,7 @@ impl ActiveFault {
             FaultKind::SlowDisk => {
                 threads::update_disk_speed(self.node, |speed| speed.extra_ms_max = 0);
             }
-            FaultKind::HungDisk => {
+            FaultKind::HungDisk | FaultKind::Straggler => {
                 threads::update_disk_speed(self.node, |speed| speed.is_hung = false);
             }
             FaultKind::FullDisk => {

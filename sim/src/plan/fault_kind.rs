@@ -20,6 +20,9 @@ pub(crate) enum FaultKind {
     Restore,
     SlowDisk,
     HungDisk,
+    /// The disk hangs for less than a second. Then the power fails on this host, and perhaps on
+    /// others.
+    Straggler,
     FullDisk,
     /// A write or a sync fails. The operator then restarts the machine.
     DiskError,

@@ -36,7 +36,7 @@ impl Clients {
         .await
     }
 
-    /// Creates a topic with three replicas, and returns the client that has created it. The topic
+    /// Creates a topic, and returns the client that has created it. The topic
     /// uses tiered storage if the plan has it. One topic in four bypasses the broker's write-ahead
     /// journal.
     pub(super) async fn create_topic(
@@ -59,7 +59,7 @@ impl Clients {
         let topic = NewTopic {
             name: name.to_owned(),
             partitions: Some(partitions),
-            replication_factor: Some(3),
+            replication_factor: Some(self.plan.replication_factor.try_into()?),
             configs: settings
                 .map(|(key, value)| (key.to_string(), value.to_string()))
                 .collect(),

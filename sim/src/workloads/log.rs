@@ -196,6 +196,7 @@ async fn reconfigure(clients: &Clients, tracker: &DeliveryTracker) -> Result<()>
             ("leader.replication.throttled.replicas", ["*", ""]),
             ("follower.replication.throttled.replicas", ["*", ""]),
             ("segment.ms", ["300", "60000"]),
+            ("sync.replicas", ["all", "majority"]),
         ]);
         let change = ConfigChange::Set(random::pick(&values).to_owned());
         _ = admin

@@ -310,4 +310,13 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         "Default of the topic setting file.delete.delay.ms.",
     )
     .live(),
+    ConfigKey::broker(
+        "log.sync.replicas",
+        Text,
+        Some("majority"),
+        OneOf(&["majority", "all"]),
+        "Default of the topic setting sync.replicas.",
+    )
+    .live()
+    .differs("Kafka has no such setting and waits for no sync"),
 ];

@@ -616,6 +616,7 @@ fn a_setting_that_kafka_does_not_know_is_shown_so_that_mirrormaker_leaves_it_out
             "durability",
             "journal.enable",
             "key.index.enable",
+            "sync.replicas",
         ]
         .contains(&config.name);
         assert_eq!(config.read_only, is_ours, "{}", config.name);
@@ -681,5 +682,28 @@ fn a_join_list_tells_loopback_addresses_apart() {
     assert_eq!(
         (third.cluster_join.len(), third.is_on_join_list),
         (2, false)
+    );
+}
+
+#[test]
+fn a_topic_whose_crashed_replica_may_lead_alone_has_no_straggler() {
+    use metadata::SyncReplicas::{All, Majority};
+
+    for (flag, expected) in [
+        ("log.sync.replicas=majority", Majority),
+        ("crash.recovery.wait.ms=-1", Majority),
+        ("log.sync.replicas=all", All),
+        ("log.durability=relaxed", All),
+        ("unclean.leader.election.enable=true", All),
+        ("crash.recovery.wait.ms=0", All),
+    ] {
+        let mut settings = Settings::new();
+        settings.set_flag(flag).unwrap();
+        let config = BrokerConfig::from_settings(settings).unwrap();
+        assert_eq!(config.topic_defaults.sync_replicas, expected, "{flag}");
+    }
+    assert_eq!(
+        BrokerConfig::default().topic_defaults.sync_replicas,
+        Majority
     );
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use log::{CleanupPolicy, Compression, Durability, LogConfig, Tiering};
+use metadata::SyncReplicas;
 use records::{Codec, TimestampType};
 
 use super::settings::Settings;
@@ -52,6 +53,8 @@ pub struct TopicConfig {
     pub min_insync_replicas: Option<i32>,
     /// `unclean.leader.election.enable`.
     pub unclean_leader_election_enable: bool,
+    /// `sync.replicas`, or [`SyncReplicas::All`] if the other settings allow no straggler.
+    pub sync_replicas: SyncReplicas,
     /// `delivery.delay`.
     pub delivery_delay: bool,
     /// `confluent.key.schema.validation`.
@@ -153,6 +156,20 @@ impl TopicConfig {
             _ => Compression::Producer,
         };
 
+        let durability = match text("durability") {
+            "relaxed" => Durability::Relaxed,
+            _ => Durability::Fsync,
+        };
+        let allows_unclean = text("unclean.leader.election.enable") == "true";
+        let crash_wait_ms = SettingsReader { settings }.parsed::<i64>("crash.recovery.wait.ms");
+        // These settings let a crashed replica lead alone, so it must not be a straggler.
+        let may_lead_alone =
+            allows_unclean || durability == Durability::Relaxed || crash_wait_ms >= 0;
+        let sync_replicas = match text("sync.replicas") {
+            "majority" if !may_lead_alone => SyncReplicas::Majority,
+            _ => SyncReplicas::All,
+        };
+
         TopicConfig {
             log: LogConfig {
                 segment_bytes: bytes("segment.bytes"),
@@ -185,10 +202,7 @@ impl TopicConfig {
                 max_decompressed_message_bytes: bytes("max.decompressed.message.bytes"),
                 compression,
                 file_delete_delay_ms: ms("file.delete.delay.ms"),
-                durability: match text("durability") {
-                    "relaxed" => Durability::Relaxed,
-                    _ => Durability::Fsync,
-                },
+                durability,
                 uses_journal: text("journal.enable") == "true",
                 key_index: (text("key.index.enable") == "true").then_some(INDEXED_HEADERS),
                 flush_messages: limit("flush.messages").unwrap_or(u64::MAX),
@@ -202,7 +216,8 @@ impl TopicConfig {
                 let is_set = overrides.contains_key(name) || !settings.explicit(name).is_empty();
                 is_set.then(|| int(name))
             },
-            unclean_leader_election_enable: text("unclean.leader.election.enable") == "true",
+            unclean_leader_election_enable: allows_unclean,
+            sync_replicas,
             delivery_delay,
             requires_key_schema: text("confluent.key.schema.validation") == "true",
             requires_value_schema: text("confluent.value.schema.validation") == "true",

@@ -252,6 +252,14 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         "How many milliseconds after its first record a segment is closed even if it is not full, so that retention can drop it.",
     ),
     ConfigKey::topic(
+        "sync.replicas",
+        Text,
+        OneOf(&["majority", "all"]),
+        &[synonym("log.sync.replicas")],
+        "Which in-sync replicas sync a record before acks=all acknowledges it. 'majority': all have written it, and all but one have synced it, if those are a majority of the replicas and at least min.insync.replicas. 'all': each has synced it, so a stall of any disk delays the acknowledgement. 'majority' acts like 'all' with min.insync.replicas=1, unclean.leader.election.enable or crash.recovery.wait.ms.",
+    )
+    .not_in_kafka("Kafka has no such setting and waits for no sync"),
+    ConfigKey::topic(
         "unclean.leader.election.enable",
         Boolean,
         Any,

@@ -304,6 +304,12 @@ pub fn decide(
             draft.decide_each_in_context(offsets, record_replicated_offset);
             Outcome::Noted(Ok(()))
         }
+        Operation::ConfirmSync(partitions) => {
+            draft.decide_each_in_context(partitions, |view, partition| {
+                moves::confirm_sync(view, *partition).map(|records| (records, ()))
+            });
+            Outcome::Noted(Ok(()))
+        }
         Operation::ManagePlacement(command) => Outcome::Noted(
             placement_commands::decide_placement_command(&mut draft, command),
         ),

@@ -81,7 +81,7 @@ pub use quorum::{
 };
 pub use record::{MetadataRecord, RecordError};
 pub use replay::ReplayError;
-pub use safety::{ElectionState, Identity, LossEpochs, Recovery};
+pub use safety::{ElectionState, Identity, LossEpochs, Recovery, SyncReplicas};
 pub use shared_list::SharedList;
 pub use shared_settings::{
     OMITTED_SETTINGS_KEY, SHARED_SETTINGS, SafestValue, trim_mqtt_prefix, unmapped_topics,

@@ -189,6 +189,9 @@ pub enum Operation {
     /// ([`crate::ElectionState::replicated_offset`]). Does nothing for a partition with a replica
     /// that is not in sync.
     RecordReplicatedOffsets(Vec<(PartitionAtEpoch, i64)>),
+    /// The leader of these partitions confirms that all in-sync replicas have synced all committed
+    /// records. That completes their moves to a single replica.
+    ConfirmSync(Vec<PartitionAtEpoch>),
     /// Change where replicas and leaders are, or should be.
     ManagePlacement(crate::placement_control::PlacementCommand),
     /// Change exchanges, queues or bindings.
@@ -511,6 +514,7 @@ impl Operation {
             | Operation::ReportLoss { .. }
             | Operation::DeposeLeaders { .. }
             | Operation::RecordReplicatedOffsets(_)
+            | Operation::ConfirmSync(_)
             | Operation::BumpLeaderEpoch(_)
             | Operation::ManagePlacement(
                 PlacementCommand::ReportProblem(..) | PlacementCommand::Demote(..),

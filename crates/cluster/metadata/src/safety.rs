@@ -25,6 +25,16 @@ pub struct Recovery {
     pub survivors: NodeList,
 }
 
+/// The in-sync replicas that have to sync a record before it is committed (`sync.replicas`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SyncReplicas {
+    /// All but one, if the others are a majority of the replicas. That one, the *straggler*, has
+    /// only written the record, and loses it in a power cut.
+    Majority,
+    /// All of them.
+    All,
+}
+
 /// What protects the committed records of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectionState {
@@ -32,7 +42,8 @@ pub struct ElectionState {
     /// leader commits nothing while there are any.
     pub eligible: NodeList,
     /// Whether the next election compares the logs: a complete replica has crashed, or none is left
-    /// after a recovery.
+    /// after a recovery. A crashed replica may have been the straggler, so it never leads without
+    /// that comparison.
     pub needs_log_comparison: bool,
     pub(crate) unclean_epoch: i32,
     pub(crate) replicated_offset: i64,

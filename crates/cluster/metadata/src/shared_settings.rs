@@ -33,7 +33,7 @@ pub enum SafestValue {
 }
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
-pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
+pub const SHARED_SETTINGS: [(&str, SafestValue); 23] = [
     (
         "errors.deadletterqueue.topic.name.prefix",
         SafestValue::Frequent,
@@ -49,6 +49,7 @@ pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
     ("log.retention.bytes", SafestValue::Highest),
     ("log.retention.hold", SafestValue::Word("true")),
     ("log.retention.ms", SafestValue::Highest),
+    ("log.sync.replicas", SafestValue::Word("all")),
     ("min.insync.replicas", SafestValue::Highest),
     ("mqtt.max.retained.bytes", SafestValue::Highest),
     ("mqtt.max.session.expiry.seconds", SafestValue::Highest),

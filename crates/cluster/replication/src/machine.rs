@@ -11,21 +11,23 @@
 //! Invariants:
 //! - The high watermark never moves back, except when a follower discards committed records after
 //!   an unclean election ([`Replica::on_truncated`]).
-//! - On a leader, it never passes what is stored by a member of the ISR, or by a replica that was
-//!   proposed for it. It moves only while `min.insync.replicas` are in sync, and no replica outside
-//!   the ISR is eligible to lead.
+//! - On a leader, it never passes what a member of the ISR has written. It passes what at most one
+//!   member has stored, the *straggler*, and never what a joining replica has stored. It moves only
+//!   while `min.insync.replicas` are in sync, and no replica outside the ISR is eligible to lead.
 //! - A follower removes committed records only if an operator has allowed it
 //!   ([`FollowerAction::QuarantineAndTruncate`]), or if its leader has them all.
 
+mod commit;
 pub(crate) mod ends;
 pub(crate) mod follower;
 pub(crate) mod history;
 mod injected_bugs;
 pub(crate) mod leader;
 
-use metadata::{NodeId, PartitionImage};
+use metadata::{NodeId, PartitionImage, SyncReplicas};
 use records::{LeaderEpoch, Offset};
 
+use self::commit::CommitRule;
 use self::injected_bugs::{InjectedBug, is_injected_by_test};
 pub use ends::LogEnds;
 pub use follower::{CommittedRecords, FetchPosition, Follower, FollowerAction, LeaderLogState};
@@ -42,7 +44,7 @@ pub struct Replica {
     /// The high watermark that the previous process checkpointed. It applies once the log end is
     /// known, and is zero afterwards.
     checkpointed_high_watermark: Offset,
-    min_in_sync: usize,
+    commit_rule: CommitRule,
     /// See [`Replica::set_paused`].
     is_paused: bool,
     role: Role,
@@ -71,7 +73,10 @@ impl Replica {
             partition_epoch: -1,
             high_watermark,
             checkpointed_high_watermark: Offset::ZERO,
-            min_in_sync: usize::MAX,
+            commit_rule: CommitRule {
+                min_in_sync: usize::MAX,
+                sync_replicas: SyncReplicas::All,
+            },
             is_paused: false,
             role: Role::None,
         }
@@ -271,6 +276,7 @@ impl Replica {
     #[must_use]
     pub fn can_exclude_demoted(&self) -> bool {
         let min_isr_size = self
+            .commit_rule
             .min_in_sync
             .max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
         matches!(&self.role, Role::Leader(leader) if leader.isr_size() >= min_isr_size && !leader.has_eligible_leader_replicas())
@@ -278,8 +284,49 @@ impl Replica {
 
     /// Sets `min.insync.replicas`. Returns the high watermark if it moved.
     pub fn set_min_in_sync(&mut self, count: usize) -> Option<Offset> {
-        self.min_in_sync = count;
+        self.commit_rule.min_in_sync = count;
         self.advance_high_watermark()
+    }
+
+    /// Sets whether a leader may commit records that one replica has only written. Returns the high
+    /// watermark if it moved.
+    pub fn set_sync_replicas(&mut self, sync_replicas: SyncReplicas) -> Option<Offset> {
+        self.commit_rule.sync_replicas = sync_replicas;
+        self.advance_high_watermark()
+    }
+
+    /// On a leader, marks a follower as lagging if it is the straggler, so that it leaves the ISR.
+    /// It may return once it has stored the records below `log_end`.
+    pub fn drop_straggler(&mut self, node: NodeId, now: std::time::Duration, log_end: Offset) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.is_straggler(node, self.commit_rule)
+        {
+            leader.mark_lagging(node, now, log_end);
+        }
+    }
+
+    /// On a leader, the end of the committed records that all in-sync replicas have stored.
+    #[must_use]
+    pub fn fully_stored_end(&self) -> Option<Offset> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        Some(leader.progress().lowest_stored.min(self.high_watermark))
+    }
+
+    /// Whether this replica leads, and all in-sync replicas have stored every record that it or an
+    /// earlier leader has committed. That stays so until the settings allow a straggler again.
+    #[must_use]
+    pub fn has_no_straggler(&self) -> bool {
+        self.commit_rule.sync_replicas == SyncReplicas::All
+            && self.is_high_watermark_current()
+            && self.fully_stored_end() == Some(self.high_watermark)
+    }
+
+    /// Whether this replica leads, and has committed records that it has not stored itself.
+    #[must_use]
+    pub fn is_straggling_leader(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.stored_end() < self.high_watermark)
     }
 
     /// Pauses or resumes commits. A paused leader goes on replicating, but does not advance the
@@ -343,7 +390,7 @@ impl Replica {
     fn advance_high_watermark(&mut self) -> Option<Offset> {
         let committed_end = match &self.role {
             Role::Leader(_) if self.is_paused => return None,
-            Role::Leader(leader) => leader.committed_end(self.min_in_sync)?,
+            Role::Leader(leader) => leader.committed_end(self.commit_rule)?,
             Role::Follower(follower) => follower.committed_end(),
             Role::None => return None,
         };

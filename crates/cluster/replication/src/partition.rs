@@ -4,7 +4,8 @@
 //! first use and closed when it is idle; an idle partition costs this struct and a line in the
 //! catalogue. [`opening`] opens the log, [`leading`] serves followers, [`following`] fetches from a
 //! leader. [`appending`] appends as the leader, and [`in_sync`] maintains the ISR. [`window`] sends
-//! ahead of acknowledgements, and [`context`] has what all partitions of a node share.
+//! ahead of acknowledgements, and [`straggler`] limits how far one replica's sync may fall behind.
+//! [`context`] has what all partitions of a node share.
 //!
 //! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers
 //! see no record at or above it.
@@ -31,6 +32,7 @@ mod events;
 mod following;
 mod in_sync;
 mod leading;
+mod log_start;
 mod mirror;
 mod opening;
 mod range_cache;
@@ -39,6 +41,7 @@ mod safety;
 pub(crate) mod session;
 mod status;
 mod stopping;
+mod straggler;
 mod tiers;
 pub(crate) mod traffic;
 mod transactions;
@@ -49,7 +52,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering}
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use log::{AppendError, AppendInfo, DurableListener, Log, LogConfig, LogDir, LogError, Syncer};
-use metadata::{NodeId, PartitionImage, TopicId};
+use metadata::{NodeId, PartitionImage, SyncReplicas, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
@@ -224,12 +227,16 @@ struct PartitionState {
     followers: Vec<AttachedFollower>,
     /// The work queue of the task that fetches from the leader, if that is another node.
     fetcher_queue: Option<Arc<WorkQueue>>,
+    /// Set while the partition is queued to store it.
+    leader_log_start: Option<log_start::LeaderLogStart>,
     /// The replicator checks this partition for replicas that fall behind.
     is_lag_watched: bool,
     /// The partition is queued for an ISR change.
     is_isr_change_queued: bool,
     /// When followers learn of a new high watermark: at once if consumers read from them.
     offset_update_timing: OffsetUpdateTiming,
+    /// The topic's setting. A reassignment overrides it in the state machine.
+    sync_replicas: SyncReplicas,
 }
 
 /// The result of an append.
@@ -269,7 +276,7 @@ pub enum PartitionAppendError {
 /// Why appended records will never be acknowledged here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AckError {
-    /// The log was fenced before all in-sync replicas had stored them.
+    /// The log was fenced before they were committed.
     #[error("the log failed before the records were on stable storage")]
     Fenced,
     /// The topic was deleted before.
@@ -341,9 +348,11 @@ impl Partition {
                 replica: Replica::new(storage.node, high_watermark).with_checkpoint(checkpointed),
                 followers: Vec::new(),
                 fetcher_queue: None,
+                leader_log_start: None,
                 is_lag_watched: false,
                 is_isr_change_queued: false,
                 offset_update_timing: OffsetUpdateTiming::WithNextResponse,
+                sync_replicas: SyncReplicas::All,
             }),
             high_watermark_waiters: Waiters::default(),
             leader_ack_waiters: Waiters::default(),
@@ -615,7 +624,12 @@ impl Partition {
             follower.queue_offset_update(timing);
         }
         self.context.events.record_commit(self.replica_count());
-        self.high_watermark_waiters.take_up_to(high_watermark)
+        let wakeups = self.high_watermark_waiters.take_up_to(high_watermark);
+        if state.replica.is_straggling_leader() {
+            // Producers with acks=1 need not wait for this node's sync of committed records.
+            return wakeups.and(self.leader_ack_waiters.take_all());
+        }
+        wakeups
     }
 
     /// The end offsets of the open or cleanly closed log. `None` if it has to be recovered first. A

@@ -91,6 +91,7 @@ impl Replicator {
         if !nodes.peers.is_empty() && self.tasks.lock().as_ref().is_some_and(Vec::is_empty) {
             self.spawn(self.clone().start_fetchers());
             self.spawn(self.clone().run_lag_checks());
+            self.spawn(self.clone().store_log_starts());
         }
 
         self.sessions
@@ -133,6 +134,28 @@ impl Replicator {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(tasks) = &mut *self.tasks.lock() {
             tasks.push(self.context.env.supervisor.spawn(task));
+        }
+    }
+
+    /// Stores the log starts that followers have heard from their leaders. Runs until aborted.
+    async fn store_log_starts(self: Arc<Self>) {
+        loop {
+            self.context.log_start_queue.wait_for_wakeup().await;
+            let mut partitions = self.context.log_start_queue.take_all();
+            let store = move || {
+                // The log reports failures of its disk itself.
+                partitions.retain(|partition| partition.store_leader_log_start().is_err());
+                partitions
+            };
+            // The runtime is stopping if there is an error.
+            let failed = env::blocking(store).await.unwrap_or_default();
+            if !failed.is_empty() {
+                env::clock::sleep(followed::RETRY_AFTER).await;
+            }
+            for partition in failed {
+                // The leader responds to a new position with its log start.
+                partition.update_fetcher();
+            }
         }
     }
 

@@ -129,12 +129,12 @@ impl Waiters {
     /// Wakes all tasks, whatever they wait for: the partition was deleted or its log directory
     /// failed.
     pub fn wake_all(&self) {
-        let wakeups = {
-            let mut list = self.0.lock();
-            let count = list.entries.len();
-            PendingWakeups(list.take_first(count))
-        };
-        wakeups.wake();
+        self.take_all().wake();
+    }
+
+    /// Removes all tasks, and returns them to be woken.
+    pub(crate) fn take_all(&self) -> PendingWakeups {
+        PendingWakeups(std::mem::take(&mut self.0.lock().entries))
     }
 
     /// How many tasks wait.
@@ -169,6 +169,12 @@ impl WaiterList {
 pub(crate) struct PendingWakeups(Entries);
 
 impl PendingWakeups {
+    /// These tasks and those of `other`.
+    pub(crate) fn and(mut self, other: PendingWakeups) -> PendingWakeups {
+        self.0.extend(other.0);
+        self
+    }
+
     pub(crate) fn wake(self) {
         for (_, waker) in self.0 {
             waker.wake();

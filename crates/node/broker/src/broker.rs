@@ -277,6 +277,7 @@ impl Broker {
         tasks.spawn(self.watermark_tasks.clone().run_checkpoint_loop());
         tasks.spawn(self.watermark_tasks.clone().report_progress());
         tasks.spawn(self.watermark_tasks.clone().report_compacted_offsets());
+        tasks.spawn(self.watermark_tasks.clone().confirm_syncs());
         tasks.spawn(self.cluster.clone().run_election_loop());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
         tasks.spawn(replicas.clone().run_free_requests());

@@ -3,7 +3,7 @@
 //!
 //! After all nodes have crashed, they report their crashes one by one, and the first to report no
 //! longer count as complete. Still, such a replica has everything that was committed before the
-//! others started. So it can show that one of their disks was rolled back.
+//! others started. So it can show that one of them has lost records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -393,8 +393,8 @@ impl LeaderlessPartitions {
                 && partition.isr_and_elr().next().is_none();
             // After a crash, the only replica with all committed records has to be compared with a
             // second one.
-            let awaits_second_replica =
-                image.lacks_second_replica(partition) && partition.isr_and_elr().count() == 1;
+            let awaits_second_replica = image.lacks_second_replica(partition)
+                && image.complete_replicas(partition).count() == 1;
             let candidates: Vec<NodeId> = if awaits_all_replicas || awaits_second_replica {
                 partition
                     .replicas
@@ -403,7 +403,7 @@ impl LeaderlessPartitions {
                     .filter(is_member)
                     .collect()
             } else {
-                partition.isr_and_elr().filter(is_member).collect()
+                image.complete_replicas(partition).collect()
             };
 
             if candidates.is_empty() && !awaits_all_replicas {

@@ -23,7 +23,8 @@ pub enum Acks {
     None,
     /// The leader has the records, on stable storage unless the topic is relaxed.
     Leader,
-    /// Every in-sync replica has the records, on stable storage unless the topic is relaxed.
+    /// Every in-sync replica has the records. All but a straggler have them on stable storage,
+    /// unless the topic is relaxed.
     All,
 }
 

@@ -365,6 +365,7 @@ impl MetadataApplier {
         );
         partition.set_min_in_sync(config.min_in_sync(topic.replication_factor(index)));
         partition.set_reassigning(topic.reassignments.contains_key(&index));
+        partition.set_sync_replicas(config.sync_replicas);
         partition.set_throttled(self.replication_throttle(topic, index, config));
         partition.set_unclean_election_allowed(config.unclean_leader_election_enable);
         ReplicaLocation::Local(partition)

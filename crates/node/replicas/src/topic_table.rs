@@ -232,6 +232,7 @@ impl Topic {
         for partition in self.local_partitions() {
             partition.set_config(log_config.clone());
             partition.set_min_in_sync(config.min_in_sync(replication_factor(partition.id().index)));
+            partition.set_sync_replicas(config.sync_replicas);
             partition.set_unclean_election_allowed(config.unclean_leader_election_enable);
             partition.set_delays_delivery(config.delivery_delay);
         }

@@ -1,16 +1,17 @@
 //! What a node of a cluster does about committed records, beside copying them: it saves the high
-//! watermarks, tells the controller of leaders that lack such records, and lets compaction know
-//! what all replicas have passed.
+//! watermarks, tells the controller of leaders that lack such records, and lets compaction and
+//! moves know what all replicas have stored.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{Operation, PartitionAtEpoch};
-use replication::Storage;
+use replication::{Partition, Storage};
 
 use crate::node::Node;
 use crate::replicas::Replicas;
+use crate::topic_table::TopicRef;
 
 /// The shortest pause between two saves of the high watermarks, so that a busy node syncs their
 /// file once a second.
@@ -21,6 +22,9 @@ const SAVE_PAUSE_FACTOR: u32 = 20;
 
 /// The shortest pause between two reports of progress to the quorum.
 const PROGRESS_REPORT_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// The pause between two looks for moves that wait for a confirmation.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait before the controller is told again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -152,6 +156,65 @@ impl WatermarkTasks {
         }
     }
 
+    /// Completes the moves that reduce a partition to a single replica, by confirming to the
+    /// controller that this replica is no straggler. Sleeps until the metadata changes while this
+    /// node leads no such partition.
+    pub async fn confirm_syncs(self: Arc<WatermarkTasks>) {
+        let mut applied = self.node.applied_version.subscribe();
+        loop {
+            applied.mark_unchanged();
+            let awaited = self.replicas_awaiting_confirmation();
+            let confirmed = Vec::from_iter(
+                awaited
+                    .iter()
+                    .filter(|(_, replica)| replica.has_no_straggler())
+                    .filter(|(partition, replica)| {
+                        replica.leader_epoch().0 == partition.leader_epoch
+                    })
+                    .map(|(partition, _)| *partition),
+            );
+            for partitions in confirmed.chunks(PARTITIONS_PER_OPERATION_MAX) {
+                // After a failure, the next iteration tries again.
+                let confirmation = Operation::ConfirmSync(partitions.to_vec());
+                let _ = self.node.quorum.submit(confirmation).await;
+            }
+
+            if awaited.is_empty() && applied.changed().await.is_err() {
+                return;
+            }
+            env::clock::sleep(CONFIRMATION_INTERVAL).await;
+        }
+    }
+
+    /// The partitions that this node leads, and whose move to a single replica has that replica in
+    /// sync.
+    fn replicas_awaiting_confirmation(&self) -> Vec<(PartitionAtEpoch, Arc<Partition>)> {
+        let image = self.node.image();
+        let mut awaited = Vec::new();
+        for topic in image.topics() {
+            for (&index, reassignment) in &topic.reassignments {
+                if let Some(partition) = topic.partition(index)
+                    && partition.leader == Some(self.node.id)
+                    && reassignment.needs_sync_confirmation()
+                    && reassignment
+                        .target
+                        .iter()
+                        .all(|node| partition.isr.contains(node))
+                    && let Some(local_topic) = self.replicas.topics.topic(TopicRef::Id(topic.id))
+                    && let Some(replica) = local_topic.replica(index)
+                {
+                    let partition = PartitionAtEpoch {
+                        topic: topic.id,
+                        partition: index,
+                        leader_epoch: partition.leader_epoch.0,
+                    };
+                    awaited.push((partition, replica));
+                }
+            }
+        }
+        awaited
+    }
+
     /// Periodically records in the metadata how far the partitions that this node leads were
     /// compacted while all their replicas were in sync. Compaction may remove tombstones and
     /// transaction markers only below that offset, which every replica has passed. It never removes
@@ -199,7 +262,7 @@ impl WatermarkTasks {
                 let offset = replica
                     .log_if_open()?
                     .cleaned_end()?
-                    .min(replica.high_watermark());
+                    .min(replica.fully_stored_end()?);
                 let leads_with_full_isr = partition_image.leader == Some(self.node.id)
                     && partition_image.is_fully_in_sync();
                 let leader_partition = PartitionAtEpoch {

@@ -2,8 +2,8 @@
 //!
 //! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything.
 //! The leader does not rely on its own settings for that: it commits nothing while the metadata
-//! names an eligible replica. So every member of the ISR and every eligible replica holds all
-//! committed records.
+//! names an eligible replica. So every member of the ISR and every eligible replica has written all
+//! committed records, and at most one of them has not synced them.
 //!
 //! Every change also passes the leadership from a replica that is demoted, drained or unable to
 //! write to one that is in sync.

@@ -5,6 +5,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
+use super::mutant::{Mutant, is_injected};
 use super::partitions::{BrokerChange, DataLoss, apply_broker_change, elect_leader};
 use super::pending_changes::PendingChanges;
 use crate::controller_error::ControllerError;
@@ -178,7 +179,6 @@ fn force_leader(
     match choice.contains_log_of {
         // The leader has the whole log of an ISR or ELR member, so the election is clean.
         Some(node) if partition.isr_and_elr().any(|replica| replica == node) => {
-            next.election_state.needs_log_comparison = false;
             next.election_state.log_comparison_epoch = next.leader_epoch.0;
             // Only a log whose disk was rolled back ends earlier.
             next.election_state.replicated_offset =
@@ -193,8 +193,8 @@ fn force_leader(
             next.election_state = next
                 .election_state
                 .after_unclean_election(next.leader_epoch, Offset(choice.log_end));
-            // A crashed replica goes on without a second one. It lacks records only if its disk was
-            // rolled back.
+            // A crashed replica goes on without a second one. It lacks records only if it was the
+            // straggler, or its disk was rolled back.
             if partition.awaits_log_comparison()
                 && partition.isr_and_elr().any(|node| node == leader)
             {
@@ -202,6 +202,11 @@ fn force_leader(
             }
         }
     }
+
+    // The replicas that stay eligible may be shorter than the winner, so they must not succeed it
+    // without another comparison. `change_partition` clears the flag once none is left.
+    next.election_state.needs_log_comparison =
+        partition.awaits_log_comparison() && !is_injected(Mutant::ComparisonForgetsCrash);
 
     records.extend(view.change_partition(topic, partition_index, next, None));
     Ok(records)

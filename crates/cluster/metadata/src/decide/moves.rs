@@ -7,10 +7,13 @@
 //!
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it
 //! loses no committed record, even if the topic allows unclean elections. If two replicas have all
-//! committed records and the target has room for two, two keep them.
+//! committed records and the target has room for two, two keep them. A single one keeps them only
+//! once its leader has confirmed that it is no straggler, and so has synced them.
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
+use super::elections::find_partition_at_epoch;
+use super::mutant::{Mutant, is_injected};
 use super::topics::check_assignments;
 use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
@@ -18,7 +21,7 @@ use crate::image::Image;
 use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
 use crate::node_list::NodeList;
 use crate::operation::{DirectoryChange, NewReplicas};
-use crate::placement_control::PlacementMode;
+use crate::placement_control::{PartitionAtEpoch, PlacementMode};
 use crate::record::MetadataRecord;
 
 /// What a request does to the reassignment of a partition.
@@ -136,13 +139,55 @@ pub(super) fn apply_reassignment(
     Ok(records)
 }
 
-/// Completes a reassignment if that is safe: reduces the partition's replicas to the target.
-/// Returns whether it did.
+/// Completes a reassignment if that is safe, and needs no confirmation of the leader. Returns
+/// whether it did.
+pub(super) fn try_complete_reassignment(
+    image: &Image,
+    partition: &mut PartitionImage,
+    reassignment: &Reassignment,
+) -> bool {
+    if reassignment.needs_sync_confirmation() && !is_injected(Mutant::LastReplicaIsUnconfirmed) {
+        return false;
+    }
+    try_reduce_to_target(image, partition, reassignment)
+}
+
+/// Handles a leader's confirmation that all in-sync replicas have synced all committed records:
+/// completes the partition's reassignment, if that is safe.
+///
+/// The confirmation holds for the whole leader epoch. The leader allows no straggler during a
+/// reassignment, and the end of one begins a new epoch.
+pub(super) fn confirm_sync(
+    view: DecisionContext<'_>,
+    target: PartitionAtEpoch,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let reassignment = topic
+        .reassignments
+        .get(&target.partition)
+        .ok_or(ControllerError::NotMoving)?;
+    let mut next = partition.clone();
+    let has_ended = try_reduce_to_target(view.image, &mut next, reassignment);
+    if !has_ended {
+        return Ok(Vec::new());
+    }
+
+    let mut records = view.change_partition(topic, target.partition, next, None);
+    records.push(MetadataRecord::Reassignment {
+        topic: topic.id,
+        partition: target.partition,
+        reassignment: None,
+    });
+    Ok(records)
+}
+
+/// Reduces the partition's replicas to the target of a reassignment, if that is safe. Returns
+/// whether it did.
 ///
 /// All new replicas must be in sync. The ISR must not get smaller than the in-sync part of the
 /// origin, nor smaller than two, unless it or the target is smaller already. If two replicas have
 /// all committed records (ISR or ELR), two must remain.
-pub(super) fn try_complete_reassignment(
+fn try_reduce_to_target(
     image: &Image,
     partition: &mut PartitionImage,
     reassignment: &Reassignment,
@@ -169,12 +214,7 @@ pub(super) fn try_complete_reassignment(
         return false;
     }
 
-    // A node that was removed from the cluster stays eligible, but its copy is gone.
-    let complete_replicas = Vec::from_iter(
-        partition
-            .isr_and_elr()
-            .filter(|node| image.broker(*node).is_some()),
-    );
+    let complete_replicas = Vec::from_iter(image.complete_replicas(partition));
     let complete_in_target = complete_replicas
         .iter()
         .filter(|node| target.contains(node))

@@ -13,6 +13,10 @@ pub(super) enum Mutant {
     SettlesWithoutAll,
     /// A replica leads after a crash without a comparison.
     CrashIsIgnored,
+    /// The loser of a comparison may lead without another one.
+    ComparisonForgetsCrash,
+    /// A move drops all replicas but one without the leader's confirmation.
+    LastReplicaIsUnconfirmed,
 }
 
 #[cfg(test)]

@@ -126,9 +126,8 @@ pub(super) fn invalidate_isr_change(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DataLoss {
     None,
-    /// Its process crashed, which loses nothing of a topic that syncs. But a node restored from a
-    /// disk snapshot looks the same, so a replica that stays complete leads only if no live one has
-    /// a longer log.
+    /// Its process crashed. It lacks committed records if it was the straggler, or if its disk was
+    /// rolled back. So a replica that stays complete leads only after a comparison of the logs.
     Crashed,
     /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other
     /// one does.

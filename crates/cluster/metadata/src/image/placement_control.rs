@@ -126,8 +126,8 @@ impl Image {
     }
 
     /// Whether a crashed partition has only one complete replica back, while another replica is
-    /// still down. Only a comparison with that second replica could show that the disk of the first
-    /// was rolled back.
+    /// still down. Only a comparison with that second replica could show that the first lacks
+    /// committed records.
     #[must_use]
     pub fn lacks_second_replica(&self, partition: &PartitionImage) -> bool {
         self.lacks_second_replica_without(partition, &[])
@@ -137,8 +137,8 @@ impl Image {
     /// leader. That is so if only one ISR or ELR member is back, while another replica is still
     /// down.
     ///
-    /// A broker restored from an old disk snapshot looks like one that has crashed. Only a
-    /// comparison with a second log can tell them apart.
+    /// The crashed replica may have been the straggler, or run from an old disk snapshot. Only a
+    /// comparison with a second log can show that.
     ///
     /// The replicas on the `absent` nodes count as down, because they have not reported their logs.
     #[must_use]
@@ -162,12 +162,19 @@ impl Image {
             return false;
         }
 
-        match partition.isr_and_elr().count() {
-            // With a minimum of one in-sync replica, those that crashed with it are no longer
-            // eligible.
+        match self.complete_replicas(partition).count() {
+            // The replicas that crashed with it may no longer be eligible, and still have more.
             1 => partition.replicas.iter().copied().any(is_down),
             _ => partition.isr_and_elr().any(is_down),
         }
+    }
+
+    /// The ISR and ELR members of a partition whose nodes are still in the cluster. A node that was
+    /// removed stays eligible, but its copy is gone.
+    pub fn complete_replicas(&self, partition: &PartitionImage) -> impl Iterator<Item = NodeId> {
+        partition
+            .isr_and_elr()
+            .filter(|node| self.broker(*node).is_some())
     }
 
     /// Whether the controller has yet to add a replica to a partition, because a node has joined

@@ -62,6 +62,15 @@ pub struct Reassignment {
     pub target: NodeList,
 }
 
+impl Reassignment {
+    /// Whether it reduces several replicas to one, which may be a straggler. It then ends only
+    /// through [`crate::Operation::ConfirmSync`].
+    #[must_use]
+    pub fn needs_sync_confirmation(&self) -> bool {
+        self.origin.len() > 1 && self.target.len() == 1
+    }
+}
+
 impl TopicImage {
     /// One partition by number.
     #[must_use]

@@ -27,6 +27,18 @@ pub(super) enum InjectedBug {
     CommittedRecordsAreTruncated,
     /// A follower that may have missed tombstones keeps its older records.
     LogWithoutTombstonesIsKept,
+    /// The leader commits what all have written, whoever has synced it.
+    WriteCountsAsSync,
+    /// The leader commits records that the straggler has not even written.
+    StragglerNeedsNoWrite,
+    /// One of only two in-sync replicas may be a straggler.
+    StragglerAmongTwo,
+    /// A straggler need not have stored the records of earlier leader epochs.
+    StragglerLacksEarlierEpoch,
+    /// A replica joins the ISR by what it has written.
+    JoinsByWrittenEnd,
+    /// What a follower has written still counts after its restart.
+    WrittenEndSurvivesRestart,
 }
 
 #[cfg(test)]

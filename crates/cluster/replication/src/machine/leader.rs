@@ -1,4 +1,4 @@
-//! A leader: which replicas are in sync, and what they all have stored.
+//! A leader: which replicas are in sync, and what they have written and stored.
 //!
 //! A replica counts for the high watermark if the metadata has it in the ISR, if it was proposed to
 //! the controller, or if it is about to be ([`FollowerProgress::joining_ticks_left`]). The
@@ -10,6 +10,7 @@ use std::time::Duration;
 use metadata::{NodeId, PartitionImage};
 use records::Offset;
 
+use super::commit::{CommitRule, IsrProgress};
 use super::ends::LogEnds;
 use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
@@ -45,6 +46,9 @@ struct FollowerProgress {
     /// It has stored all records below this offset. `None` before its first fetch in this leader
     /// epoch.
     stored_end: Option<Offset>,
+    /// Its log has all records below this offset, though a power cut may take those after
+    /// `stored_end`.
+    written_end: Offset,
     /// The metadata has it in the ISR.
     is_in_isr: bool,
     /// The pending proposal to the controller adds it to the ISR.
@@ -87,6 +91,8 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// It has stored all records below this offset.
     pub offset: Offset,
+    /// It has written all records below this offset, which is at least `offset`.
+    pub written_end: Offset,
     /// The follower counts as alive, so it may join the ISR.
     pub is_alive: bool,
     /// Its log begins after the leader's.
@@ -198,11 +204,17 @@ impl Leader {
                 stored_end: follower
                     .stored_end
                     .filter(|_| is_injected_by_test(InjectedBug::LostDiskCountsAsInSync)),
+                written_end: if is_injected_by_test(InjectedBug::WrittenEndSurvivesRestart) {
+                    follower.written_end
+                } else {
+                    Offset::ZERO
+                },
                 ..FollowerProgress::new(follower.node)
             };
         }
 
         follower.stored_end = follower.stored_end.max(Some(fetch.offset));
+        follower.written_end = follower.written_end.max(fetch.written_end);
         follower.log_start_state = if fetch.starts_after_leader {
             follower.log_start_state.max(LogStartState::LaterUnchecked)
         } else {
@@ -364,32 +376,81 @@ impl Leader {
         }
     }
 
-    /// The offset that the high watermark may advance to: the lowest end that the leader and its
-    /// counted followers have stored. `None` if nothing may be committed, because fewer than
-    /// `min_in_sync` replicas are in sync, or a replica outside the ISR may be elected (KIP-966).
-    pub(super) fn committed_end(&self, min_in_sync: usize) -> Option<Offset> {
+    /// The offset that the high watermark may advance to, by the [commit rule](super::commit).
+    /// `None` if nothing may be committed, because too few replicas are in sync, or a replica
+    /// outside the ISR may be elected (KIP-966).
+    pub(super) fn committed_end(&self, rule: CommitRule) -> Option<Offset> {
         if self.followers.is_empty() || is_injected_by_test(InjectedBug::LeaderCommitsAlone) {
             return Some(self.stored_end);
         }
-        let replica_count = self.followers.len() + 1;
-        if self.has_eligible_leader_replicas || self.isr_size() < min_in_sync.min(replica_count) {
+        let isr_size = self.isr_size();
+        let min_isr_size = rule.min_in_sync.min(self.replica_count());
+        if self.has_eligible_leader_replicas || isr_size < min_isr_size {
             return None;
         }
 
-        let counted_followers = self
+        let progress = self.progress();
+        let isr_end = match self.epoch_start_offset {
+            Some(epoch_start) if rule.allows_straggler(isr_size, self.replica_count()) => {
+                progress.end_with_straggler(epoch_start)
+            }
+            Some(_) | None => progress.lowest_stored,
+        };
+        // The controller may add a joining replica while another one is the straggler.
+        let committed_end = self
             .followers
             .iter()
-            .filter(|follower| follower.counts_for_high_watermark());
-        let followers_end = counted_followers
-            .map(|follower| follower.stored_end.unwrap_or(Offset::ZERO))
-            .min();
-        let committed_end = followers_end.map_or(self.stored_end, |followers_end| {
-            followers_end.min(self.stored_end)
-        });
+            .filter(|follower| follower.is_joining())
+            .map(FollowerProgress::stored_end)
+            .fold(isr_end, Offset::min);
         if is_injected_by_test(InjectedBug::HighWatermarkOneTooHigh) {
             return Some(committed_end.next());
         }
         Some(committed_end)
+    }
+
+    /// How far the replicas in the ISR are.
+    pub(super) fn progress(&self) -> IsrProgress {
+        let in_sync = self.followers.iter().filter(|follower| follower.is_in_isr);
+        in_sync.fold(
+            IsrProgress::of_leader(self.stored_end),
+            |progress, follower| {
+                progress.with_follower(follower.written_end, follower.stored_end())
+            },
+        )
+    }
+
+    /// Whether a follower has stored less than all other in-sync replicas, and those may commit
+    /// without its sync.
+    pub(super) fn is_straggler(&self, node: NodeId, rule: CommitRule) -> bool {
+        let others_end = self.progress().second_lowest_stored;
+        rule.allows_straggler(self.isr_size(), self.replica_count())
+            && self.followers.iter().any(|follower| {
+                follower.node == node && follower.is_in_isr && follower.stored_end() < others_end
+            })
+    }
+
+    /// Makes a follower count as lagging until it has stored the records below `log_end`.
+    pub(super) fn mark_lagging(&mut self, node: NodeId, now: Duration, log_end: Offset) {
+        if let Some(follower) = self
+            .followers
+            .iter_mut()
+            .find(|follower| follower.node == node)
+        {
+            follower.is_lagging = true;
+            follower.catch_up_target = Some(CatchUpTarget {
+                offset: log_end,
+                since: now,
+            });
+        }
+    }
+
+    pub(super) fn stored_end(&self) -> Offset {
+        self.stored_end
+    }
+
+    fn replica_count(&self) -> usize {
+        self.followers.len() + 1
     }
 
     /// Whether a follower is in the ISR.
@@ -437,6 +498,7 @@ impl FollowerProgress {
             node,
             broker_epoch: -1,
             stored_end: None,
+            written_end: Offset::ZERO,
             is_in_isr: false,
             is_proposed_for_isr: false,
             joining_ticks_left: 0,
@@ -449,14 +511,16 @@ impl FollowerProgress {
         }
     }
 
-    /// Whether the high watermark has to wait for this follower.
-    fn counts_for_high_watermark(&self) -> bool {
-        let is_proposed =
-            self.is_proposed_for_isr && !is_injected_by_test(InjectedBug::ProposedReplicaIsIgnored);
-        self.is_in_isr
-            || is_proposed
-            || (self.joining_ticks_left > 0
-                && !is_injected_by_test(InjectedBug::ProposedReplicaIsIgnored))
+    /// The end of what it is known to have stored.
+    fn stored_end(&self) -> Offset {
+        self.stored_end.unwrap_or(Offset::ZERO)
+    }
+
+    /// Whether it is outside the ISR, but the high watermark has to wait for it already.
+    fn is_joining(&self) -> bool {
+        !self.is_in_isr
+            && (self.is_proposed_for_isr || self.joining_ticks_left > 0)
+            && !is_injected_by_test(InjectedBug::ProposedReplicaIsIgnored)
     }
 
     fn is_behind(&self, log_end: Offset) -> bool {
@@ -476,7 +540,12 @@ impl FollowerProgress {
         if self.is_lagging || self.log_start_state == LogStartState::MissesRetainedRecords {
             return false;
         }
-        let has_all_committed = self.stored_end.is_some_and(|stored_end| {
+        let stored_end = if is_injected_by_test(InjectedBug::JoinsByWrittenEnd) {
+            Some(self.written_end)
+        } else {
+            self.stored_end
+        };
+        let has_all_committed = stored_end.is_some_and(|stored_end| {
             stored_end >= high_watermark
                 && epoch_start.is_some_and(|epoch_start| stored_end >= epoch_start)
         });

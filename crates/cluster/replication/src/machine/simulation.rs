@@ -1,6 +1,7 @@
 //! Runs the rules through random schedules: a partition with three to five replicas, a controller,
 //! messages that are delayed, lost, repeated and reordered, crashes, power cuts, lost disks, old
-//! copies, compaction, and changes of `min.insync.replicas`. Every step is checked.
+//! copies, compaction, and changes of `min.insync.replicas`. Half of them allow a straggler. Every
+//! step is checked.
 //!
 //! A seed determines a schedule completely. `REPLICATION_SEED=123 cargo test -p walser-replication
 //! schedules` prints the steps of one, `REPLICATION_SCHEDULES=50000` runs that many.
@@ -52,6 +53,8 @@ fn schedules_keep_every_promise() {
         total.truncations += summary.truncations;
         total.restarts += summary.restarts;
         total.disputes += summary.disputes;
+        total.straggler_losses += summary.straggler_losses;
+        total.comparisons += summary.comparisons;
     }
 
     // Otherwise the schedules do not test what they should.
@@ -59,7 +62,9 @@ fn schedules_keep_every_promise() {
         total.acknowledged > 1000
             && total.truncations > 100
             && total.restarts > 10
-            && total.disputes > 0,
+            && total.disputes > 0
+            && total.straggler_losses > 10
+            && total.comparisons > 100,
         "{total:?}"
     );
 }
@@ -108,6 +113,11 @@ fn planted_bugs_are_found() {
         InjectedBug::RestartForgetsHighWatermark,
         InjectedBug::CommittedRecordsAreTruncated,
         InjectedBug::LogWithoutTombstonesIsKept,
+        InjectedBug::WriteCountsAsSync,
+        InjectedBug::StragglerNeedsNoWrite,
+        InjectedBug::StragglerAmongTwo,
+        InjectedBug::JoinsByWrittenEnd,
+        InjectedBug::WrittenEndSurvivesRestart,
     ] {
         let (seed, error) = first_failing_seed(mutant);
         println!("{mutant:?}: seed {seed}: {error}");

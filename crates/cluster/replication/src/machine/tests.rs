@@ -11,6 +11,8 @@ use super::{
     LogComparison, Replica, compare_logs,
 };
 
+mod straggler;
+
 const LAG_MAX: Duration = Duration::from_secs(30);
 
 fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage {
@@ -43,6 +45,7 @@ fn fetched(node: i32, offset: i64) -> FollowerFetch {
         node: NodeId(node),
         broker_epoch: 5,
         offset: Offset(offset),
+        written_end: Offset(offset),
         is_alive: true,
         starts_after_leader: false,
     }

@@ -117,6 +117,8 @@ pub struct ReplicationContext {
     pub(crate) isr_change_queue: WorkQueue,
     /// The partitions with a replica that may fall behind.
     pub(crate) lag_watch_queue: WorkQueue,
+    /// The followers that have to store their leader's log start.
+    pub(crate) log_start_queue: WorkQueue,
     pub(super) events: ReplicaEvents,
     /// See [`ReplicationContext::mark_data_dir_stale`].
     may_data_dir_be_stale: AtomicBool,
@@ -143,6 +145,7 @@ impl ReplicationContext {
             new_leaders: WorkQueue::default(),
             isr_change_queue: WorkQueue::default(),
             lag_watch_queue: WorkQueue::default(),
+            log_start_queue: WorkQueue::default(),
             events: ReplicaEvents::default(),
             may_data_dir_be_stale: AtomicBool::new(false),
             follower_starts_late: Notify::new(),
@@ -178,6 +181,7 @@ impl ReplicationContext {
         self.new_leaders.close();
         self.isr_change_queue.close();
         self.lag_watch_queue.close();
+        self.log_start_queue.close();
         for queue in self.fetcher_queues.lock().values() {
             queue.close();
         }

@@ -65,7 +65,7 @@ impl Partition {
     /// Hands the partition to the fetcher for its current leader, if it follows one, and tells the
     /// previous fetcher to drop it. A fetcher checks for each partition in its queue whether that
     /// still follows its leader.
-    pub(super) fn update_fetcher(self: &Arc<Partition>) {
+    pub(crate) fn update_fetcher(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         let leader = match state.replica.role() {
             Role::Follower(follower) if !self.is_stopped() => Some(follower.leader()),
@@ -226,7 +226,6 @@ impl Partition {
             (None, _) => return Err(LogError::Closed),
         };
 
-        let log_start = response.log_start.min(self.high_watermark());
         let would_block = match action {
             FollowerAction::Ignore => return Ok(FetchOutcome::PositionChanged),
             // The epochs of damaged records may be unknown, so they are no evidence against the
@@ -243,13 +242,17 @@ impl Partition {
                 self.report_leader_lacks_records(position.leader_epoch, leader_end);
                 return Ok(FetchOutcome::Stopped);
             }
-            // The first batch may begin before the start of an empty log, which then starts anew.
             FollowerAction::Append => {
+                // The log start follows the leader's even if the append fails: that is how a full
+                // disk gets free space.
+                self.follow_log_start(position.leader_epoch, response.log_start);
+
+                // The first batch may begin before the start of an empty log, which then starts
+                // anew.
                 let is_empty = |log: &Log| log.log_start() == log.log_end();
-                let starts_anew = has_batches
+                has_batches
                     && position.offset > Offset::ZERO
-                    && log.as_deref().is_some_and(is_empty);
-                log_start > self.local_start() || starts_anew
+                    && log.as_deref().is_some_and(is_empty)
             }
             FollowerAction::Truncate(_)
             | FollowerAction::TruncateFully(_)
@@ -265,27 +268,26 @@ impl Partition {
             None => return Ok(FetchOutcome::Unchanged),
         };
 
-        // The log start follows the leader's even if the append fails: that is how a full disk gets
-        // free space.
-        let append_result = match action {
-            FollowerAction::Append if has_batches => {
-                self.append_fetched_batches(&log, &response.batches, position.leader_epoch)
+        if action == FollowerAction::Append {
+            if !has_batches {
+                return Ok(FetchOutcome::Unchanged);
             }
-            _ => Ok(FetchOutcome::Unchanged),
-        };
-
-        drop(role_guard);
-        let is_truncation = matches!(
-            action,
-            FollowerAction::Truncate(_)
-                | FollowerAction::TruncateFully(_)
-                | FollowerAction::QuarantineAndTruncate(_)
-        );
-        if !is_truncation && log_start <= log.log_start() {
-            return append_result;
+            return self.append_fetched_batches(&log, &response.batches, position.leader_epoch);
         }
 
-        self.quarantine_before_truncation(&log, action, position, response)?;
+        drop(role_guard);
+        self.truncate_for_leader(&log, action, position, response)
+    }
+
+    /// Truncates the log as the state machine demands, unless the leader epoch has ended.
+    fn truncate_for_leader(
+        self: &Arc<Partition>,
+        log: &Log,
+        action: FollowerAction,
+        position: &ReplicaPosition,
+        response: &ReplicaRecords,
+    ) -> Result<FetchOutcome, LogError> {
+        self.quarantine_before_truncation(log, action, position, response)?;
 
         let _truncation_guard = self.truncation_lock.lock();
         if self.leader_epoch() != position.leader_epoch {
@@ -295,7 +297,7 @@ impl Partition {
         match action {
             // Compaction may have removed earlier records in favour of those that go now.
             FollowerAction::QuarantineAndTruncate(offset)
-                if offset < log.log_start() || self.may_be_compacted(&log, offset) =>
+                if offset < log.log_start() || self.may_be_compacted(log, offset) =>
             {
                 log.truncate_fully_and_start_at(offset.min(response.log_start))?;
             }
@@ -317,9 +319,7 @@ impl Partition {
                     .and_then(|()| log.advance_log_start(offset))?;
             }
             FollowerAction::Append | FollowerAction::KeepCommitted(_) | FollowerAction::Ignore => {
-                // What was committed below it is deleted everywhere.
-                log.advance_log_start(log_start)?;
-                return append_result;
+                return Ok(FetchOutcome::Unchanged);
             }
         }
 
@@ -334,7 +334,7 @@ impl Partition {
             "{message}"
         );
 
-        self.on_log_truncated(&log)?;
+        self.on_log_truncated(log)?;
         if matches!(action, FollowerAction::TruncateFully(offset) if offset == response.log_start) {
             log.inherit_producers(&response.batches)?;
         }

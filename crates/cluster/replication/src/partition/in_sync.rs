@@ -68,6 +68,7 @@ impl Partition {
             return state.is_lag_watched;
         };
 
+        Partition::drop_stalled_straggler(&mut state, now, log_end);
         let new_high_watermark = state.replica.check_follower_lag(now, max_lag, log_end);
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         self.queue_isr_change_if_needed(&mut state);

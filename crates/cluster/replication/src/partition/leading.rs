@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use client::ReplicaPosition;
 use log::{DiskWait, Log, LogError, LogSlice, ReadError, Region};
@@ -34,8 +35,12 @@ pub(super) struct AttachedFollower {
     /// The follower has stored all records below this offset. Only a [window](super::window) lets
     /// `position` pass it.
     pub stored_end: Offset,
-    /// What was sent since the follower last acknowledged anything.
+    /// The follower has written all records below this offset.
+    pub written_end: Offset,
+    /// What was sent since the follower last stored anything.
     pub unacked_bytes: usize,
+    /// When the leader first saw that the follower had not stored those bytes.
+    pub stalled_since: Option<Duration>,
     /// The state machine knows what the follower has stored.
     is_progress_recorded: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
@@ -151,7 +156,9 @@ impl Partition {
             session: session.clone(),
             position,
             stored_end: position.offset,
+            written_end: position.offset,
             unacked_bytes: 0,
+            stalled_since: None,
             is_progress_recorded: false,
             is_caught_up: false,
             is_offset_update_queued: false,
@@ -694,12 +701,14 @@ impl Partition {
             session,
             position,
             stored_end,
+            written_end,
             ..
         } = state.followers.get(index)?;
         let fetch = FollowerFetch {
             node: session.node(),
             broker_epoch: session.broker_epoch(),
             offset: *stored_end,
+            written_end: *written_end,
             is_alive: self.isr_eligibility(state)(session.node(), session.broker_epoch()),
             starts_after_leader: position.log_start > self.local_start(),
         };

@@ -144,13 +144,16 @@ impl Partition {
 
     /// Summarizes this replica's log for an election that compares logs: its end, its high
     /// watermark, and where its last leader epochs end. Opens the log unless it is known to be
-    /// empty.
+    /// empty, and syncs it: the winner may have the only copy that stays electable.
     pub fn log_summary(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
         let (bounds, epochs) = match self.closed_log_bounds() {
             Some(bounds) if bounds.last_epoch == LeaderEpoch::NONE => (bounds, Vec::new()),
             _ => {
                 let log = self.log()?;
                 let bounds = bounds_of(&log);
+                if log.durable_end() < bounds.log_end {
+                    log.sync()?;
+                }
                 let previous_epoch = |&(epoch, end): &(LeaderEpoch, Offset)| {
                     let has_older = end > bounds.log_start && epoch.0 > 0;
                     log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1))

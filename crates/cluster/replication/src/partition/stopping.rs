@@ -11,9 +11,13 @@ use super::opening::OpenState;
 use crate::throttle::PartitionThrottle;
 
 impl Partition {
-    /// Sets whether the partition is being reassigned to other brokers.
+    /// Sets whether the partition is being reassigned to other brokers. It has no straggler
+    /// meanwhile, so the caller clears this only after it has applied the new replicas.
     pub fn set_reassigning(&self, is_reassigning: bool) {
-        self.is_reassigning.store(is_reassigning, Ordering::Relaxed);
+        let was_reassigning = self.is_reassigning.swap(is_reassigning, Ordering::Relaxed);
+        if was_reassigning != is_reassigning {
+            self.update_commit_rule();
+        }
     }
 
     /// Sets which replicas replicate at a limited rate.

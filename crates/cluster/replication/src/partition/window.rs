@@ -1,12 +1,13 @@
 //! The leader sends batches ahead of what an in-sync follower has stored, and the follower
-//! acknowledges them as they become durable.
+//! acknowledges them as they become durable. If its sync is late, it also reports what it has only
+//! written. Only stored batches reopen the window.
 //!
 //! Any other follower gets one response for each position that it reports. So does one whose window
 //! is used up.
 //!
-//! Invariant: `stored_end <= position.offset` for each attached follower. The two differ only after
-//! the leader has found that the reported position matches its log. So an acknowledgement between
-//! them needs no other comparison.
+//! Invariant: `stored_end <= written_end <= position.offset` for each attached follower. They
+//! differ only after the leader has found that the reported position matches its log. So an
+//! acknowledgement between them needs no other comparison.
 
 use std::sync::Arc;
 
@@ -22,13 +23,20 @@ use super::{Partition, log_ends_of};
 /// has to catch up on.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// How much a follower has stored of the batches that were streamed after a position.
+/// [`WINDOW_BYTES`]. Simulations may use a tiny window, so that a light load fills it.
+pub(super) fn window_bytes() -> usize {
+    env::scheduler::limit_or_tiny(WINDOW_BYTES, 1 << 10)
+}
+
+/// How much a follower has written and stored of the batches that were streamed after a position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FollowerAck {
     /// The serial number of the position.
     pub serial: u64,
     /// The follower has stored all records below this offset.
     pub stored_end: Offset,
+    /// The follower has written all records below this offset.
+    pub written_end: Offset,
     pub log_start: Offset,
 }
 
@@ -60,8 +68,7 @@ impl Partition {
         };
 
         follower.unacked_bytes += slice.len();
-        // Simulations may use the tiny window, so that a light load fills it.
-        if follower.unacked_bytes > env::scheduler::limit_or_tiny(WINDOW_BYTES, 1 << 10) {
+        if follower.unacked_bytes > window_bytes() {
             return false;
         }
         follower.position.offset = slice.next_offset;
@@ -91,9 +98,9 @@ impl Partition {
         true
     }
 
-    /// Records on the leader that a follower has stored streamed batches, which may move the high
-    /// watermark, and reopens its send window. Ignores an acknowledgement that is outdated or
-    /// exceeds what was sent.
+    /// Records on the leader that a follower has written or stored streamed batches, which may move
+    /// the high watermark. Stored ones reopen its send window. Ignores an acknowledgement that is
+    /// outdated or exceeds what was sent.
     pub(crate) fn handle_follower_ack(
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
@@ -111,15 +118,26 @@ impl Partition {
         let sent_end = follower.position.offset;
         let is_current =
             follower.position.serial == ack.serial && follower.position.leader_epoch == epoch;
-        if !is_current || ack.stored_end <= follower.stored_end || ack.stored_end > sent_end {
+        let is_possible = ack.stored_end <= ack.written_end && ack.written_end <= sent_end;
+        let has_stored_more = ack.stored_end > follower.stored_end;
+        let has_written_more = ack.written_end > follower.written_end;
+        if !is_current || !is_possible || !(has_stored_more || has_written_more) {
             return;
         }
 
-        follower.stored_end = ack.stored_end;
+        follower.written_end = follower.written_end.max(ack.written_end);
         follower.position.log_start = ack.log_start;
-        follower.unacked_bytes = 0;
+        if has_stored_more {
+            follower.stored_end = ack.stored_end;
+            follower.unacked_bytes = 0;
+            follower.stalled_since = None;
+        }
 
         let new_high_watermark = self.record_follower_progress(&mut state, index, sent_end);
+        if !has_stored_more {
+            let now = self.context.env.clock.monotonic();
+            Partition::drop_stalled_straggler(&mut state, now, sent_end);
+        }
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         self.schedule_isr_checks(&mut state);
         drop(state);
@@ -139,6 +157,7 @@ impl Partition {
         let ack = FollowerAck {
             serial: position.serial,
             stored_end: ends.stored_end,
+            written_end: ends.log_end,
             log_start: log.log_start(),
         };
         (is_unchanged && self.log_dir_failure().is_none()).then_some(ack)

@@ -44,6 +44,10 @@ pub(super) struct FollowedPartitions {
     forgotten: Vec<PartitionKey>,
     /// Partitions with streamed batches that are not acknowledged yet.
     unacknowledged: BTreeSet<PartitionKey>,
+    /// Batches were appended since the last report.
+    has_unreported_writes: bool,
+    /// The last acknowledgements named only written batches, so the disk may have stalled.
+    is_sync_late: bool,
     /// The serial number of the position that was reported last.
     last_serial: u64,
     context: Arc<ReplicationContext>,
@@ -58,7 +62,9 @@ struct FollowedPartition {
     /// The leader's responses to that position still apply.
     accepts_responses: bool,
     /// The leader knows that all records below this offset are stored.
-    acked_end: Offset,
+    acked_stored_end: Offset,
+    /// The leader knows that all records below this offset are written.
+    acked_written_end: Offset,
     /// The replica began empty, and has not caught up yet.
     is_new_replica: bool,
     /// While the replica is throttled: the leader's high watermark in the last response.
@@ -93,6 +99,8 @@ impl FollowedPartitions {
             retry_at: None,
             forgotten: Vec::new(),
             unacknowledged: BTreeSet::new(),
+            has_unreported_writes: false,
+            is_sync_late: false,
             last_serial: 0,
             throttled: VecDeque::new(),
             context,
@@ -105,6 +113,16 @@ impl FollowedPartitions {
 
     pub fn has_unreported(&self) -> bool {
         !self.unreported.is_empty()
+    }
+
+    /// Whether streamed batches were appended that the leader has not heard of.
+    pub fn has_unreported_writes(&self) -> bool {
+        self.has_unreported_writes
+    }
+
+    /// Whether batches were reported as written, and none has been stored since.
+    pub fn is_sync_late(&self) -> bool {
+        self.is_sync_late
     }
 
     pub fn has_retries(&self) -> bool {
@@ -122,7 +140,8 @@ impl FollowedPartitions {
                     partition,
                     position: None,
                     accepts_responses: false,
-                    acked_end: Offset::ZERO,
+                    acked_stored_end: Offset::ZERO,
+                    acked_written_end: Offset::ZERO,
                     is_new_replica: false,
                     throttled_high_watermark: None,
                     prepaid_bytes: 0,
@@ -295,10 +314,11 @@ impl FollowedPartitions {
         (positions, std::mem::take(&mut self.forgotten))
     }
 
-    /// Takes the acknowledgements for the streamed batches that have become durable since the last
-    /// call. A partition stays in `unacknowledged` while more of its batches wait for a sync.
+    /// Takes the acknowledgements for the streamed batches that were written or stored since the
+    /// last call. A partition stays in `unacknowledged` while more of its batches wait for a sync.
     pub fn take_acks(&mut self) -> Vec<PartitionAck> {
         let mut acks = Vec::new();
+        let mut has_stored_any = false;
         self.unacknowledged.retain(|key| {
             let Some(followed) = self
                 .partitions
@@ -316,12 +336,18 @@ impl FollowedPartitions {
                 return false;
             };
 
-            if ack.stored_end > followed.acked_end {
-                followed.acked_end = ack.stored_end;
+            let has_stored_more = ack.stored_end > followed.acked_stored_end;
+            has_stored_any |= has_stored_more;
+            if has_stored_more || ack.written_end > followed.acked_written_end {
+                followed.acked_stored_end = ack.stored_end;
+                followed.acked_written_end = ack.written_end;
                 acks.push(PartitionAck::new(&position, ack));
             }
             ack.stored_end < position.offset
         });
+
+        self.has_unreported_writes = false;
+        self.is_sync_late = !has_stored_any && !self.unacknowledged.is_empty();
         acks
     }
 
@@ -359,7 +385,8 @@ impl FollowedPartitions {
                     position.serial = self.last_serial;
                     followed.position = Some(position);
                     followed.accepts_responses = true;
-                    followed.acked_end = position.offset;
+                    followed.acked_stored_end = position.offset;
+                    followed.acked_written_end = position.offset;
                 }
                 positions.push(position);
             }
@@ -527,6 +554,7 @@ impl FollowedPartitions {
                     ..fetched.position
                 });
                 self.unacknowledged.insert(key);
+                self.has_unreported_writes = true;
                 return;
             }
             FetchOutcome::Unchanged => return,

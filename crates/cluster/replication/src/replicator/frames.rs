@@ -17,7 +17,7 @@ use crate::partition::response::{FollowerFetchError, FollowerResponse};
 use crate::partition::window::FollowerAck;
 
 /// Begins the message with which a follower turns a connection into a stream.
-pub const OPEN_STREAM: &[u8] = b"\xff\xffstream1";
+pub const OPEN_STREAM: &[u8] = b"\xff\xffstream2";
 /// The leader responds at least so often. That also brings the high watermarks of idle partitions.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -45,6 +45,7 @@ pub(super) struct PartitionAck {
     pub partition: i32,
     serial: u64,
     stored_end: i64,
+    written_end: i64,
     log_start: i64,
 }
 
@@ -114,6 +115,7 @@ impl PartitionAck {
             partition: position.partition,
             serial: ack.serial,
             stored_end: ack.stored_end.0,
+            written_end: ack.written_end.0,
             log_start: ack.log_start.0,
         }
     }
@@ -122,6 +124,7 @@ impl PartitionAck {
         FollowerAck {
             serial: self.serial,
             stored_end: Offset(self.stored_end),
+            written_end: Offset(self.written_end),
             log_start: Offset(self.log_start),
         }
     }

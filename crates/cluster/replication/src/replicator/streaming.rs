@@ -1,5 +1,6 @@
 //! The follower's end of a stream. It appends what arrives, also during a sync, and reports what
-//! has become durable.
+//! has become durable. If a sync is late, it reports what it has written, so that the others can
+//! commit without that sync.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -17,6 +18,10 @@ use super::frames::{FollowerReport, HEARTBEAT_INTERVAL, Hello, WirePosition, dec
 /// A leader has failed if no byte arrives for so many heartbeats. A whole response may take longer,
 /// or a follower behind a slow link would never catch up.
 const MISSED_HEARTBEATS_MAX: u32 = 12;
+
+/// How long written batches wait for their sync before the leader hears of them without it. On a
+/// quick disk, a batch thus needs one report and not two. This is the resolution of the timers.
+const WRITE_REPORT_DELAY: Duration = Duration::from_millis(1);
 
 impl Fetcher {
     /// Connects to the leader, reports the fetch positions, and applies the responses that the
@@ -37,6 +42,7 @@ impl Fetcher {
             .await?;
         let mut frames = FrameReader::with_limit(usize::MAX);
         let mut heartbeat_timer = Timer::at(Deadline::after(HEARTBEAT_INTERVAL));
+        let mut write_report_timer = Timer::at(Deadline::after(WRITE_REPORT_DELAY));
         let mut missed_heartbeats = 0;
         let mut buffered_at_heartbeat = 0;
         let mut is_woken = true;
@@ -45,7 +51,9 @@ impl Fetcher {
         while missed_heartbeats < MISSED_HEARTBEATS_MAX {
             partitions.release_retries();
             let throttle_delay = partitions.release_throttled();
-            let needs_report = is_woken || partitions.has_unreported();
+            let needs_report = is_woken
+                || partitions.has_unreported()
+                || (partitions.has_unreported_writes() && partitions.is_sync_late());
             is_woken = false;
             if needs_report {
                 partitions.update_partitions(self.work_queue.take_all());
@@ -65,10 +73,16 @@ impl Fetcher {
                     while let Some(frame) = frames.take_frame()? {
                         responses.extend(decode_response(&frame)?);
                     }
+                    let is_timer_running = partitions.has_unreported_writes();
                     partitions.apply_responses(responses).await;
+                    if partitions.has_unreported_writes() && !is_timer_running {
+                        write_report_timer.set(Deadline::after(WRITE_REPORT_DELAY));
+                    }
                     self.backoff = Duration::ZERO;
                     missed_heartbeats = 0;
                 }
+                () = poll_fn(|context| write_report_timer.poll(context)),
+                    if partitions.has_unreported_writes() => is_woken = true,
                 () = poll_fn(|context| heartbeat_timer.poll(context)) => {
                     heartbeat_timer.set(Deadline::after(HEARTBEAT_INTERVAL));
                     partitions.flush_unacknowledged();

@@ -455,8 +455,9 @@ async fn idle_partitions_are_named_once() {
     }
 
     let more = named() - before;
+    // Each of two followers may report a record as written, and then as stored.
     assert!(
-        more <= 2 * 21,
+        more <= 2 * 2 * 21,
         "{more} positions for 20 records of one partition"
     );
     // A log is opened for its first record, and not for its position.

@@ -366,11 +366,12 @@ impl PartitionWorker {
         match (&state.phase, stage) {
             (MirrorPhase::Open(_), _) => return NextAction::Wait,
             (MirrorPhase::Cutting(_), _) => {
-                let high_watermark = self.partition.stored_end();
-                if self.partition.log_start() == high_watermark {
+                // As the straggler, a leader commits records before it has stored them.
+                let end = self.partition.stored_end().max(high_watermark);
+                if self.partition.log_start() == end {
                     self.last_empty_ms = self.mirrors.internal_client.now_ms();
                 }
-                return NextAction::SubmitStep(MirrorStep::Truncated(high_watermark.0));
+                return NextAction::SubmitStep(MirrorStep::Truncated(end.0));
             }
             // The log has lost records since it was sealed, so it has to copy again.
             (MirrorPhase::Sealed(seal), _)

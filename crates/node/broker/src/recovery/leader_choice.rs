@@ -99,6 +99,8 @@ impl PartitionRecoveryPlan {
     /// reports.
     ///
     /// The newest leader epoch alone does not decide, because it may be that of a deposed leader.
+    /// Among the candidates it does: a straggler lacks only records that were committed in their
+    /// own epoch, and every log with a later epoch has those.
     #[must_use]
     pub fn choose_leader(&self) -> Option<NodeId> {
         let highest_committed = self.logs().map(|log| log.committed).max()?;
@@ -253,7 +255,7 @@ impl PartitionRecoveryPlan {
             return None;
         }
 
-        // Only a second replica could show that the leader's disk was not rolled back. Without one,
+        // Only a second replica could show that the leader has lost nothing. Without one,
         // mark the election as unclean, so that transactions which it may have truncated are
         // aborted.
         if image.lacks_second_replica_without(partition, &self.unreported_replicas()) {
@@ -265,9 +267,9 @@ impl PartitionRecoveryPlan {
     /// Builds the automatic election of the replica with the longest log. `None` if no election is
     /// possible yet.
     ///
-    /// After a crash, a single replica with all committed records is not trusted, because its disk
-    /// may have been rolled back. The election waits for a second one to compare with. Once that
-    /// wait has timed out, it goes ahead as an unclean election.
+    /// After a crash, a single replica with all committed records is not trusted, because it may
+    /// have been the straggler, or its disk rolled back. The election waits for a second one to
+    /// compare with. Once that wait has timed out, it goes ahead as an unclean election.
     pub(super) fn build_automatic_election(
         &self,
         image: &Image,
@@ -466,6 +468,22 @@ mod tests {
             plan.build_requested_election(&image, alone.leader),
             Some(alone)
         );
+    }
+
+    #[test]
+    fn a_removed_replica_does_not_end_the_wait_for_one_that_is_down() {
+        let lacks_second_replica = |records: &[MetadataRecord]| {
+            let image = image_after_crash().apply(records).0;
+            image.lacks_second_replica(image.topic("t").unwrap().partition(0).unwrap())
+        };
+        let removal = MetadataRecord::UnregisterBroker { node: NodeId(2) };
+        let fencing = MetadataRecord::FenceBroker { node: NodeId(3) };
+
+        assert!(
+            lacks_second_replica(&[removal.clone(), fencing]),
+            "node 3 may have what node 1 had not synced"
+        );
+        assert!(!lacks_second_replica(&[removal]));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(super) enum WaitStatus {
 }
 
 /// The partitions that wait for a second replica after a crash. Only a comparison with it can show
-/// that the disk of the first was not rolled back.
+/// that the first was no straggler, and that its disk was not rolled back.
 #[derive(Default)]
 pub(super) struct SecondReplicaWaits {
     by_partition: BTreeMap<PartitionKey, PartitionWait>,
@@ -40,13 +40,13 @@ struct PartitionWait {
 
 impl SecondReplicaWaits {
     /// Whether a partition's election has to wait after a crash, because only one replica with all
-    /// committed records is back. A second one is needed to show that the disk of the first was not
-    /// rolled back.
+    /// committed records is back. A second one is needed to show that the first has lost nothing.
     ///
     /// Normally both must be in the ISR or the ELR (eligible leader replicas). But the second may
     /// have dropped out only by reporting its crash earlier. So it also counts if a start report,
     /// which is a node's view of the metadata at its start, shows that it had all committed
-    /// records.
+    /// records. Such a *witness* may have missed a last commit, so a partition with five replicas
+    /// or more needs several.
     ///
     /// Replicas on `absent` nodes do not count as back.
     pub(super) fn lacks_second_replica(
@@ -79,14 +79,15 @@ impl SecondReplicaWaits {
         let Some(first_replica) = partition.isr_and_elr().find(is_back) else {
             return true;
         };
-        let mut others = partition
+        let witnesses = partition
             .replicas
             .iter()
             .copied()
-            .filter(|node| *node != first_replica && is_back(node));
-        !others.any(|second_replica| {
-            was_complete_since_start(&self.start_reports, key, first_replica, second_replica)
-        })
+            .filter(|node| *node != first_replica && is_back(node))
+            .filter(|node| {
+                was_complete_since_start(&self.start_reports, key, first_replica, *node)
+            });
+        witnesses.count() < witnesses_needed(partition.replicas.len())
     }
 
     /// Tracks since when each partition has waited after a crash for a second replica with all
@@ -175,5 +176,22 @@ impl SecondReplicaWaits {
 
     pub(super) fn is_empty(&self) -> bool {
         self.by_partition.is_empty()
+    }
+}
+
+/// How many other replicas have to be compared with a crashed one that may be a straggler. A
+/// majority of the replicas has synced each committed record, so one of these has.
+fn witnesses_needed(replica_count: usize) -> usize {
+    let majority = replica_count / 2 + 1;
+    (replica_count - majority).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::witnesses_needed;
+
+    #[test]
+    fn the_witnesses_of_a_straggler_meet_every_majority_without_it() {
+        assert_eq!([2, 3, 4, 5, 7].map(witnesses_needed), [1, 1, 1, 2, 3]);
     }
 }

@@ -69,9 +69,11 @@ impl MetadataApplier {
                             partition_index,
                         )
                     {
-                        local_replica.set_reassigning(
-                            topic_image.reassignments.contains_key(&partition_index),
-                        );
+                        // A reassignment begins before its replicas apply, and ends after.
+                        let is_reassigning =
+                            topic_image.reassignments.contains_key(&partition_index);
+                        local_replica
+                            .set_reassigning(is_reassigning || local_replica.is_reassigning());
                         local_replica.set_throttled(self.replication_throttle(
                             topic_image,
                             partition_index,
@@ -86,6 +88,7 @@ impl MetadataApplier {
                                 "cannot update the partition"
                             );
                         }
+                        local_replica.set_reassigning(is_reassigning);
                         continue;
                     }
 

@@ -2,9 +2,9 @@
 //!
 //! The handler appends inline, in the order of the request. With acks=all, the response waits until
 //! the high watermark of every partition has passed its batches: every in-sync replica has them
-//! then. With acks=1 it waits for this broker alone. On a topic with `durability=fsync`, a replica
-//! has a batch only once that is on stable storage. With acks=0 there is no response, and an error
-//! does not close the connection as it does in Kafka: such clients ignore both.
+//! then. With acks=1 it waits for this broker alone. On a topic with `durability=fsync`, all but a
+//! straggler have a batch only once that is on stable storage. With acks=0 there is no response,
+//! and an error does not close the connection as it does in Kafka: such clients ignore both.
 //!
 //! `timeout_ms` limits the wait for other replicas, as in Kafka. It does not limit the wait for
 //! this broker's disk: the records are stored, and a producer that gets an error writes them again.

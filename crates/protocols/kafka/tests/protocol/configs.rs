@@ -601,7 +601,8 @@ async fn mirrormaker_is_shown_only_what_kafka_knows() {
             "delivery.delay",
             "durability",
             "journal.enable",
-            "key.index.enable"
+            "key.index.enable",
+            "sync.replicas"
         ],
         "MirrorMaker leaves out what is read-only"
     );

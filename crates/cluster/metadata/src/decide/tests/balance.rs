@@ -210,6 +210,20 @@ impl Farm {
         }
     }
 
+    /// The leaders confirm that no partition has a straggler.
+    fn confirm_syncs(&mut self) {
+        let partitions = self
+            .partitions()
+            .into_iter()
+            .map(|((topic, partition), now)| crate::PartitionAtEpoch {
+                topic,
+                partition,
+                leader_epoch: now.leader_epoch.0,
+            });
+        self.cluster
+            .run(&Operation::ConfirmSync(partitions.collect()));
+    }
+
     /// Does what the controller's node does, until nothing is left.
     fn settle(&mut self) {
         for _ in 0..200 {
@@ -236,6 +250,7 @@ impl Farm {
             .unwrap();
             self.catch_up();
             self.cluster.run(&Operation::Reconcile);
+            self.confirm_syncs();
             for node in Vec::from_iter(self.cluster.image.brokers().map(|broker| broker.id)) {
                 let is_free = may_leave(&self.cluster.image, &ControllerDefaults::default(), node);
                 assert_eq!(

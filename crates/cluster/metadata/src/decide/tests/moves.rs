@@ -123,3 +123,31 @@ fn wrong_targets_change_nothing() {
     }
     assert_eq!(*cluster.topic("t"), before);
 }
+
+#[test]
+fn a_move_to_one_replica_ends_when_the_leader_confirms_its_sync() {
+    let mut cluster = Cluster::with_replicas(&[1, 2, 3]);
+    let partitions = vec![NewReplicas {
+        topic: "t".to_owned(),
+        partition: 0,
+        replicas: Some(vec![NodeId(3)]),
+    }];
+    cluster.run(&Operation::Reassign {
+        partitions,
+        may_change_factor: true,
+    });
+
+    let topic = cluster.topic("t").id;
+    let leader_epoch = cluster.topic("t").partition(0).unwrap().leader_epoch.0;
+    let confirmation = |leader_epoch| {
+        Operation::ConfirmSync(vec![crate::PartitionAtEpoch {
+            topic,
+            partition: 0,
+            leader_epoch,
+        }])
+    };
+    cluster.run(&confirmation(leader_epoch - 1));
+    assert_eq!(cluster.tend_with(&[1, 2, 3]), (1, vec![1, 2, 3]));
+    cluster.run(&confirmation(leader_epoch));
+    assert_eq!(cluster.tend_with(&[3]), (3, vec![3]));
+}

@@ -563,6 +563,7 @@ impl World {
                     expect,
                 );
             }
+            22 if self.chance(2) => self.confirm_syncs(),
             21 | 22 => {
                 self.run(&Operation::Reconcile, Expect::Anything);
             }
@@ -615,6 +616,7 @@ impl World {
                 }
                 self.report_partition(id, &partition, true, false);
             }
+            self.confirm_syncs();
 
             if decide(
                 &self.image,
@@ -781,6 +783,8 @@ fn planted_bugs_are_found() {
         LossIsIgnored,
         SettlesWithoutAll,
         CrashIsIgnored,
+        ComparisonForgetsCrash,
+        LastReplicaIsUnconfirmed,
     ] {
         PLANTED.set(Some(mutant));
         let is_found =

@@ -38,6 +38,8 @@ pub struct Controller {
     pub elections: u64,
     /// Its `min.insync.replicas`, which may differ from that of the nodes.
     pub min_in_sync: usize,
+    /// Whether a replica that has crashed leads only after a comparison of the logs.
+    pub compares_logs: bool,
 }
 
 pub fn node_id(node: usize) -> NodeId {
@@ -68,6 +70,7 @@ impl Controller {
             versions: vec![Version { image, nodes }],
             elections: 0,
             min_in_sync: 1,
+            compares_logs: false,
         }
     }
 
@@ -95,6 +98,7 @@ impl Controller {
         let mut eligible: Vec<NodeId> = candidates
             .filter(|node| !image.isr.contains(node) && Some(*node) != lost)
             .collect();
+        eligible.sort();
         eligible.dedup();
 
         let can_commit = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
@@ -103,6 +107,8 @@ impl Controller {
         } else {
             eligible.as_slice().into()
         };
+        image.election_state.needs_log_comparison &=
+            image.leader.is_none() || !image.election_state.eligible.is_empty();
         if next.image != self.latest().image {
             next.image.partition_epoch += 1;
         }
@@ -138,6 +144,7 @@ impl Controller {
         self.change(|next| {
             next.nodes[node].1 = true;
             if next.image.leader.is_none()
+                && !next.image.election_state.needs_log_comparison
                 && next
                     .image
                     .isr_and_elr()
@@ -152,13 +159,29 @@ impl Controller {
     /// leaves the ISR and is not eligible to lead.
     pub fn register(&mut self, node: usize, is_log_lost: bool) {
         self.fence(node);
+        let image = &self.latest().image;
+        let is_complete = image.isr_and_elr().any(|replica| replica == node_id(node));
+        let may_be_short = is_complete && self.compares_logs && !is_log_lost;
         self.change_without(is_log_lost.then_some(node_id(node)), |next| {
             next.nodes[node].0 += 1;
+            next.image.election_state.needs_log_comparison |= may_be_short;
             if is_log_lost {
                 remove_lost_replica(next, node_id(node));
             }
         });
         self.unfence(node);
+    }
+
+    /// Elects the winner of a comparison of the logs.
+    pub fn force_leader(&mut self, node: usize) {
+        let image = &self.latest().image;
+        let complete: NodeList = image.isr_and_elr().collect();
+        self.change(|next| {
+            next.image.leader = Some(node_id(node));
+            next.image.leader_epoch.0 += 1;
+            next.image.isr = [node_id(node)].into();
+            next.image.election_state.eligible = complete;
+        });
     }
 
     /// Deposes the leader of `epoch`, because a follower has committed records that it lacks.
@@ -193,7 +216,9 @@ impl Controller {
         let latest = self.latest();
         let is_electable =
             latest.image.isr.contains(&node_id(new_leader)) && latest.nodes[new_leader].1;
-        if is_electable && latest.image.leader != Some(node_id(new_leader)) {
+        let awaits_comparison =
+            latest.image.leader.is_none() && latest.image.election_state.needs_log_comparison;
+        if is_electable && !awaits_comparison && latest.image.leader != Some(node_id(new_leader)) {
             self.change(|next| {
                 next.image.leader = Some(node_id(new_leader));
                 next.image.leader_epoch.0 += 1;
@@ -265,7 +290,9 @@ fn elect_leader(next: &mut Version) {
             .copied()
             .find(|replica| candidates.contains(replica) && nodes[node_index(*replica)].1)
     };
-    let leader = first_alive(&image.isr).or_else(|| first_alive(&image.election_state.eligible));
+    let leader = first_alive(&image.isr)
+        .or_else(|| first_alive(&image.election_state.eligible))
+        .filter(|_| !image.election_state.needs_log_comparison);
     if let Some(leader) = leader.filter(|leader| !image.isr.contains(leader)) {
         image.isr = [leader].into();
     }

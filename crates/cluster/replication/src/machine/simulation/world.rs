@@ -1,6 +1,7 @@
 //! The nodes, the messages between them, and what can happen to both.
 
 mod checks;
+mod comparison;
 mod operator;
 
 use std::collections::VecDeque;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use env::random::Random as _;
 use env::sim::SimRandom;
+use metadata::SyncReplicas;
 use records::{LeaderEpoch, Offset};
 
 use super::controller::{AlterIsrError, AlterIsrRequest, Controller, node_id, node_index};
@@ -53,6 +55,7 @@ enum Message {
         node_epoch: i64,
         epoch: LeaderEpoch,
         offset: i64,
+        stored_end: Offset,
         last_epoch: LeaderEpoch,
     },
     FetchResponse {
@@ -80,6 +83,7 @@ pub struct World {
     is_verbose: bool,
     /// The topic is relaxed. Then crashes end the process only, and lose nothing.
     is_relaxed: bool,
+    sync_replicas: SyncReplicas,
     /// Whether data directories are copied and restored, and replicas stay eligible. Some recorded
     /// seeds need a world without.
     has_operator: bool,
@@ -105,6 +109,7 @@ impl World {
             random: SimRandom::new(seed),
             is_verbose,
             is_relaxed: false,
+            sync_replicas: SyncReplicas::All,
             has_operator,
             may_fork: seed % 8 == 7,
             is_forked: false,
@@ -119,12 +124,19 @@ impl World {
 
         let node_count = 3 + world.random_below(3);
         world.is_relaxed = world.random_below(4) == 0;
-        let min_in_sync = 1 + world.random_below(2);
+        let mut min_in_sync = 1 + world.random_below(2);
         world.controller = Controller::new(node_count);
+        if has_operator && seed.is_multiple_of(2) {
+            world.is_relaxed = false;
+            world.sync_replicas = SyncReplicas::Majority;
+            world.controller.compares_logs = true;
+            min_in_sync = 2;
+        }
         world.controller.min_in_sync = if has_operator { min_in_sync } else { 1 };
 
         for node in 0..node_count {
-            let replica = Replica::new(node_id(node), Offset::ZERO);
+            let mut replica = Replica::new(node_id(node), Offset::ZERO);
+            replica.set_sync_replicas(world.sync_replicas);
             world.nodes.push(Node {
                 is_up: true,
                 process: 0,
@@ -167,7 +179,7 @@ impl World {
     /// Applies one random event to a random node, and checks the invariants.
     pub fn step(&mut self) -> Result<(), String> {
         let node = self.random_below(self.nodes.len());
-        let event = self.random_below(if self.has_operator { 114 } else { 102 });
+        let event = self.random_below(if self.has_operator { 118 } else { 102 });
         if self.is_verbose {
             println!("{event:3} at {node}: {}", self.describe(node));
         }
@@ -196,6 +208,8 @@ impl World {
             108 if self.random_below(4) == 0 => self.cut_power(node)?,
             109..112 => self.compact(node),
             112 | 113 => (0..3).try_for_each(|_| self.run_without_failures(true))?,
+            114 | 115 => self.elect_by_comparison(),
+            116 | 117 => self.run_with_stalled_disk(node)?,
             _ => {}
         }
         self.check(node)
@@ -272,7 +286,8 @@ impl World {
         replica.on_stored(Offset(log.durable()));
     }
 
-    /// A follower sends a fetch to its leader, once it has stored all its records.
+    /// A follower sends a fetch to its leader, once it has stored all its records. One that may be
+    /// a straggler does not wait for that.
     fn send_fetch(&mut self, node: usize) {
         let Node {
             is_up: true,
@@ -287,7 +302,7 @@ impl World {
             return;
         };
         let ends = log.ends(self.is_relaxed);
-        if ends.stored_end < ends.log_end {
+        if ends.stored_end < ends.log_end && self.sync_replicas == SyncReplicas::All {
             return;
         }
 
@@ -296,6 +311,7 @@ impl World {
             node_epoch: self.nodes[node].node_epoch,
             epoch: replica.leader_epoch(),
             offset: log.end(),
+            stored_end: ends.stored_end,
             last_epoch: log.last_epoch(),
         };
         self.send(node, node_index(follower.leader()), message);
@@ -382,6 +398,7 @@ impl World {
             node_epoch,
             epoch,
             offset,
+            stored_end,
             last_epoch,
         } = *fetch
         else {
@@ -407,7 +424,8 @@ impl World {
                 let follower_fetch = FollowerFetch {
                     node: node_id(node),
                     broker_epoch: node_epoch,
-                    offset: Offset(offset),
+                    offset: stored_end,
+                    written_end: Offset(offset),
                     is_alive,
                     starts_after_leader: false,
                 };
@@ -669,6 +687,7 @@ impl World {
     fn crash(&mut self, node: usize) {
         let loses_disk = self.random_below(8) == 0;
         let has_other = self.has_other_copy(node);
+        let committed_end = self.committed_end();
         let Node {
             is_up,
             log,
@@ -689,6 +708,8 @@ impl World {
             *is_log_lost = true;
             *was_log_lost = true;
         } else if !self.is_relaxed {
+            let is_straggler = log.durable() < committed_end && committed_end <= log.end();
+            self.summary.straggler_losses += u64::from(is_straggler);
             log.crash();
         }
     }
@@ -712,6 +733,7 @@ impl World {
         restarted.replica = Replica::new(node_id(node), Offset(restarted.log.start()))
             .with_checkpoint(restarted.checkpoint);
         restarted.replica.set_min_in_sync(restarted.min_in_sync);
+        restarted.replica.set_sync_replicas(self.sync_replicas);
         self.apply_metadata(node, self.controller.versions.len() - 1);
         self.check_restored_checkpoint(node)
     }
@@ -749,6 +771,16 @@ impl World {
     /// Lets each running node apply the metadata, sync, fetch and update the ISR once, without any
     /// failure. With `appends`, the leader also takes a record.
     fn run_without_failures(&mut self, appends: bool) -> Result<(), String> {
+        self.run_round(appends, None)
+    }
+
+    /// Runs the cluster for a while in which `stalled_node` syncs nothing.
+    fn run_with_stalled_disk(&mut self, stalled_node: usize) -> Result<(), String> {
+        (0..3).try_for_each(|_| self.run_round(true, Some(stalled_node)))
+    }
+
+    fn run_round(&mut self, appends: bool, stalled_node: Option<usize>) -> Result<(), String> {
+        self.elect_by_comparison();
         for node in 0..self.nodes.len() {
             if !self.nodes[node].is_up {
                 continue;
@@ -762,7 +794,9 @@ impl World {
                 self.append(node);
             }
 
-            self.sync(node);
+            if stalled_node != Some(node) {
+                self.sync(node);
+            }
             self.send_fetch(node);
             while let Some(envelope) = self.network.pop() {
                 self.deliver(envelope)?;
@@ -793,4 +827,7 @@ pub(super) struct Summary {
     pub(super) truncations: u64,
     pub(super) restarts: u64,
     pub(super) disputes: u64,
+    /// How often a crash took committed records from a replica.
+    pub(super) straggler_losses: u64,
+    pub(super) comparisons: u64,
 }

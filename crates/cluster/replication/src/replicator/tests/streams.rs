@@ -1,4 +1,6 @@
-//! The window, acknowledgements and the switch from Fetch.
+//! The window, acknowledgements, and commits with a straggler.
+
+use metadata::SyncReplicas;
 
 use super::*;
 use crate::partition::session::FetchSession;
@@ -132,6 +134,7 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
             FollowerAck {
                 serial,
                 stored_end: Offset(held),
+                written_end: Offset(held),
                 log_start: Offset::ZERO,
             },
         );
@@ -195,6 +198,105 @@ async fn a_paused_leader_replicates_and_acknowledges_nothing() {
     cluster.stop().await;
 }
 
+/// The syncs of `node` stall after the first record, and the leader allows a straggler.
+async fn with_straggler(node: usize) -> (Cluster, Stall) {
+    let cluster = Cluster::new(1);
+    let leader = cluster.nodes[0].partition(0);
+    let first = cluster.nodes[0].append(0, "first").unwrap();
+    assert_eq!(outcome(&leader, &first).await, Ok(()));
+    leader.set_min_in_sync(2);
+    leader.set_sync_replicas(SyncReplicas::Majority);
+
+    let stall = Stall(cluster.nodes[node].clone());
+    stall.0.sim.disk.stall_syncs(true);
+    (cluster, stall)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_sync_of_the_leader_or_a_follower_delays_no_acknowledgement() {
+    for node in [0, 2] {
+        let (cluster, stall) = with_straggler(node).await;
+        let leader = cluster.nodes[0].partition(0);
+        for _ in 0..3 {
+            let appended = cluster.nodes[0].append(0, "more").unwrap();
+            assert_eq!(outcome(&leader, &appended).await, Ok(()));
+        }
+
+        let straggler = stall.0.partition(0);
+        assert_eq!(straggler.stored_end(), Offset(1), "node {node}");
+        assert_eq!(leader.fully_stored_end(), Some(Offset(1)));
+        drop(stall);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_wakes_a_producer_that_waits_for_the_stalled_leader() {
+    struct Woken(AtomicBool);
+    impl std::task::Wake for Woken {
+        fn wake(self: Arc<Woken>) {
+            self.0.store(true, Ordering::Release);
+        }
+    }
+
+    let (cluster, stall) = with_straggler(0).await;
+    let leader = cluster.nodes[0].partition(0);
+    let woken = Arc::new(Woken(AtomicBool::new(false)));
+    let waiter = leader
+        .leader_ack_waiters()
+        .wait(Offset(2), &woken.clone().into());
+    let appended = cluster.nodes[0].append(0, "acks=1").unwrap();
+
+    until("the wake-up", || woken.0.load(Ordering::Acquire)).await;
+    until("the acknowledgement", || {
+        leader.leader_ack_outcome(appended.end_offset, appended.epoch) == Some(Ok(()))
+    })
+    .await;
+    drop(waiter);
+    drop(stall);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_straggler_whose_window_fills_leaves_the_in_sync_set() {
+    let (cluster, stall) = with_straggler(2).await;
+    let leader = &cluster.nodes[0];
+    let partition = leader.partition(0);
+    let isr_change_after_a_second = || {
+        leader.replicator.check_watched_partitions();
+        leader.sim.clock.advance(Duration::from_secs(1));
+        leader.replicator.check_watched_partitions();
+        let change = partition.take_isr_change()?;
+        Some(Vec::from_iter(change.isr.iter().map(|(node, _)| node.0)))
+    };
+    let mut changes = Vec::new();
+    for size in [1_000, 1_000_000] {
+        for _ in 0..3 {
+            let appended = leader.append(0, &"x".repeat(size)).unwrap();
+            assert_eq!(outcome(&partition, &appended).await, Ok(()));
+        }
+        changes.push(isr_change_after_a_second());
+    }
+
+    assert_eq!(changes, [None, Some(vec![0, 1])]);
+    drop(stall);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reassignment_waits_until_the_straggler_has_synced() {
+    let (cluster, stall) = with_straggler(2).await;
+    let leader = cluster.nodes[0].partition(0);
+    let appended = cluster.nodes[0].append(0, "unsynced").unwrap();
+    assert_eq!(outcome(&leader, &appended).await, Ok(()));
+
+    leader.set_reassigning(true);
+    assert!(!leader.has_no_straggler());
+    drop(stall);
+    until("the sync", || leader.has_no_straggler()).await;
+    cluster.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_behind_a_slow_link_gets_a_response_that_takes_eight_seconds() {
     let cluster = Cluster::with(1, Durability::Relaxed);
@@ -202,5 +304,24 @@ async fn a_follower_behind_a_slow_link_gets_a_response_that_takes_eight_seconds(
     leader.is_slow.store(true, Ordering::Release);
     let appended = leader.append(0, &"x".repeat(1_000_000)).unwrap();
     assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_straggler_goes_on_copying_while_it_stores_a_log_start() {
+    let (cluster, stall) = with_straggler(2).await;
+    let leader = cluster.nodes[0].partition(0);
+    let second = cluster.nodes[0].append(0, "second").unwrap();
+    assert_eq!(outcome(&leader, &second).await, Ok(()));
+
+    leader.log().unwrap().advance_log_start(Offset(1)).unwrap();
+    for _ in 0..3 {
+        let appended = cluster.nodes[0].append(0, "more").unwrap();
+        assert_eq!(outcome(&leader, &appended).await, Ok(()));
+    }
+
+    drop(stall);
+    let straggler = cluster.nodes[2].partition(0);
+    until("the log start", || straggler.local_start() == Offset(1)).await;
     cluster.stop().await;
 }

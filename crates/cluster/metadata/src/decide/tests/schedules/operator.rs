@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// A replica that has crashed leads only after a comparison, or after it has followed another
+    /// A replica that has crashed leads only after it has won a comparison, or has followed another
     /// leader.
     pub(super) fn check_crashed(&mut self, operation: &Operation) {
         self.crashed.retain(|&((topic, number), node)| {
@@ -56,7 +56,8 @@ impl World {
 
             let is_compared = matches!(operation, Operation::ForceLeaders(choices)
                 if choices.iter().any(|it| (it.partition.topic, it.partition.partition) == (topic, number)));
-            if is_compared && now.leader.is_some() {
+            // The loser of a comparison may be the straggler.
+            if is_compared && now.leader == Some(node) {
                 return false;
             }
 
@@ -137,6 +138,25 @@ impl World {
         }
     }
 
+    /// The leaders of all partitions that move confirm that there is no straggler.
+    pub(super) fn confirm_syncs(&mut self) {
+        let moving = self.image.topics().flat_map(|topic| {
+            topic.reassignments.keys().filter_map(|&partition| {
+                let now = topic
+                    .partition(partition)
+                    .filter(|it| it.leader.is_some())?;
+                Some(PartitionAtEpoch {
+                    topic: topic.id,
+                    partition,
+                    leader_epoch: now.leader_epoch.0,
+                })
+            })
+        });
+        let operation = Operation::ConfirmSync(moving.collect());
+        self.run(&operation, Expect::Anything);
+        self.sent.push(operation);
+    }
+
     pub(super) fn settle_some(&mut self) {
         let Some(led) = self.any_led() else { return };
         let offset = i64::try_from(self.image.version()).unwrap();
@@ -187,7 +207,13 @@ pub(super) fn wrong_safety(
         .count()
         .min(ControllerDefaults::default().min_in_sync(before, old_topic, number));
     let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
+    let is_reduced_to_one =
+        old_topic.replication_factor(number) > 1 && now.replicas.len() == 1 && old.isr.len() > 1;
     let rules = [
+        (
+            "the last replica is known to be no straggler",
+            !is_reduced_to_one || matches!(operation, Operation::ConfirmSync(_)),
+        ),
         (
             "eligible replicas are replicas outside the ISR",
             now.election_state.eligible.iter().all(is_left),

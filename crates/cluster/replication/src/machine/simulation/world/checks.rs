@@ -1,11 +1,13 @@
 //! What has to hold after each step, and after all failures have ended.
 
+use metadata::SyncReplicas;
+
 use super::{Node, World, node_index};
 use crate::machine::is_committed;
 
 impl World {
-    /// Checks the invariants that the last event at `node` may have broken, including that every
-    /// electable replica has stored all committed records. Also adds the event to the hash of the
+    /// Checks the invariants that the last event at `node` may have broken, including those of
+    /// the electable replicas. Also adds the event to the hash of the
     /// schedule.
     pub(super) fn check(&mut self, node: usize) -> Result<(), String> {
         self.summary.hash = self
@@ -21,18 +23,44 @@ impl World {
 
         self.check_high_watermark(node)?;
         self.check_acks(node)?;
+        self.check_electable()
+    }
+
+    pub(super) fn committed_end(&self) -> i64 {
+        i64::try_from(self.committed.len()).unwrap()
+    }
+
+    /// Checks that each replica that may lead without a comparison has all committed records, and
+    /// that all electable replicas but the straggler have stored them.
+    fn check_electable(&self) -> Result<(), String> {
         let image = &self.controller.latest().image;
-        let committed = i64::try_from(self.committed.len()).unwrap();
-        for member in image.isr_and_elr().map(node_index) {
-            let Node {
-                log, is_log_lost, ..
-            } = &self.nodes[member];
-            let stored_end = log.ends(self.is_relaxed).stored_end.0;
-            if !is_log_lost && stored_end < committed {
+        let committed_end = self.committed_end();
+        let mut stragglers = Vec::new();
+        for member in image.isr_and_elr() {
+            let node = &self.nodes[node_index(member)];
+            if node.is_log_lost {
+                continue;
+            }
+
+            let ends = node.log.ends(self.is_relaxed);
+            let may_lead =
+                image.leader == Some(member) || !image.election_state.needs_log_comparison;
+            if node.is_up && may_lead && ends.log_end.0 < committed_end {
+                let log_end = ends.log_end;
                 return Err(format!(
-                    "node {member} may lead and holds {stored_end} records of {committed} committed ones"
+                    "node {member} may lead and has {log_end} records of {committed_end} committed ones"
                 ));
             }
+            if ends.stored_end.0 < committed_end {
+                stragglers.push(member);
+            }
+        }
+
+        let stragglers_max = usize::from(self.sync_replicas == SyncReplicas::Majority);
+        if stragglers.len() > stragglers_max {
+            return Err(format!(
+                "{stragglers:?} may lead and have not stored all {committed_end} committed records"
+            ));
         }
         Ok(())
     }

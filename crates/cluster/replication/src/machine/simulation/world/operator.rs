@@ -2,10 +2,10 @@
 
 use records::Offset;
 
-use super::{Node, Role, World, node_index};
+use super::{Node, World, node_index};
 
 impl World {
-    /// Whether another complete replica has its records.
+    /// Whether another complete replica has stored all committed records.
     pub(super) fn has_other_copy(&self, node: usize) -> bool {
         let mut others = self
             .controller
@@ -14,7 +14,12 @@ impl World {
             .isr_and_elr()
             .map(node_index)
             .filter(|other| *other != node);
-        others.any(|other| !self.nodes[other].is_log_lost)
+        others.any(|other| {
+            let Node {
+                log, is_log_lost, ..
+            } = &self.nodes[other];
+            !is_log_lost && log.ends(self.is_relaxed).stored_end.0 >= self.committed_end()
+        })
     }
 
     pub(super) fn save_high_watermark(&mut self, node: usize) {
@@ -88,7 +93,7 @@ impl World {
         Ok(())
     }
 
-    /// Removes tombstones as far as the metadata allows. A leader then reports its high watermark
+    /// Removes tombstones as far as the metadata allows. A leader then reports what all have stored
     /// to the controller, as the new limit for that.
     pub(super) fn compact(&mut self, node: usize) {
         let image = &self.controller.latest().image;
@@ -108,8 +113,8 @@ impl World {
                 .compacted
                 .max(image.election_state.replicated_offset().0.min(log.end()));
         }
-        if matches!(replica.role(), Role::Leader(_)) && replica.high_watermark() > Offset::ZERO {
-            self.controller.settle(replica.high_watermark());
+        if let Some(end) = replica.fully_stored_end().filter(|end| *end > Offset::ZERO) {
+            self.controller.settle(end);
         }
     }
 }
