@@ -18,7 +18,7 @@ from servers import HERE, WORK, Servers
 
 from faults.contract.machine import SHIM, Faults
 from faults.crash import wire
-from harness import install, natsserver, publishing, rabbitmq
+from harness import brokers, install, natsserver, publishing, rabbitmq
 from harness.cache import Tool
 from harness.lab import until
 from harness.ports import free_port
@@ -71,16 +71,19 @@ def build_publishers(directory: Path) -> None:
 
 
 PUBLISHERS = Tool("endurance-publishers", sorted((HERE / "publishers").iterdir()), build_publishers)
-GENERATOR = install.ROOT / "target/dist/walser-bench"
+
+
+def generator() -> Path:
+    """The load generator for Kafka's protocol. Cargo builds it beside the broker."""
+    return brokers.Broker.binary.with_name("walser-bench")
 
 
 def prepare() -> None:
-    """Installs the generators and nats-server."""
+    """Installs the publishers and nats-server."""
     PUBLISHERS.ready()
     natsserver.server()
-    # Cargo chooses the libraries' features from all named packages. With the broker among them, it reuses the broker's build.
-    subprocess.run(["cargo", "build", "--profile=dist", "--package=walser", "--package=walser-bench", "--bin=walser-bench"],
-                   cwd=install.ROOT, check=True)
+    if not generator().exists():
+        raise SystemExit(f"{generator()} is missing. Build it with the broker: cargo build --profile dist --package walser --package walser-bench")
 
 
 def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> Any:
@@ -89,7 +92,7 @@ def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> 
     servers.create(topic, load.partitions, "min.insync.replicas=2", *settings)
     until("all replicas to be in sync", lambda: servers.is_in_sync(topic))
     # Kafka lists a new partition a moment before it serves it.
-    command = [str(GENERATOR), "load", servers.nodes[0].bootstrap]
+    command = [str(generator()), "load", servers.nodes[0].bootstrap]
     probe = json.dumps({"topic": topic, "acks": -1, "partitions": load.partitions, "warm_up_seconds": 0, "seconds": 0.3})
     until("the first acknowledgements", lambda: not subprocess.run([*command, probe], capture_output=True, check=False).returncode)
 
@@ -105,7 +108,7 @@ def generate(address: str, topic: str, load: Load, seconds: int) -> Any:
                 "partitions": load.partitions, "connections": load.connections, "seconds": seconds,
                 "batch": {"records": load.kilobytes, "value_bytes": 1000}}
     Faults(sync_ms=load.sync_ms).save(FAULTS)
-    outcome = subprocess.check_output([GENERATOR, "load", address, json.dumps(workload)])
+    outcome = subprocess.check_output([generator(), "load", address, json.dumps(workload)])
     Faults().save(FAULTS)
     return json.loads(outcome)
 
@@ -116,7 +119,7 @@ def on_floor(load: Load, seconds: int) -> Any:
         def start(*words: str) -> str:
             port = free_port()
             folder = cleanup.enter_context(tempfile.TemporaryDirectory(dir=WORK))
-            process = cleanup.enter_context(subprocess.Popen([GENERATOR, *words, f"--port={port}", f"--dir={folder}"]))
+            process = cleanup.enter_context(subprocess.Popen([generator(), *words, f"--port={port}", f"--dir={folder}"]))
             cleanup.callback(process.kill)
             # A follower takes only one connection, so none may probe it.
             until("the floor", lambda: f":{port:04X} 00000000:0000 0A" in Path("/proc/net/tcp").read_text())

@@ -20,9 +20,10 @@ from servers import HERE, NAMES, WORK, Figures, Servers
 from harness import brokers, install, natsserver, preload, publishing, rabbitmq
 from harness.lab import expect
 
-PARTS = ("hour", "paper", "backlog", "slow-nodes", "acknowledgements")
+PARTS = ("hour", "paper", "backlog", "slow-nodes", "stalls", "acknowledgements")
 PEERS = {"Kafka": "Apache Kafka 4.4.0", "RabbitMQ": f"RabbitMQ {rabbitmq.VERSION}", "NATS": f"nats-server {natsserver.VERSION}"}
-FURTHER_PEERS = {"slow-nodes": ["RabbitMQ"], "acknowledgements": ["RabbitMQ", "NATS"]}
+# The servers of the parts that do not run just Walser and Kafka.
+SERVERS = {"slow-nodes": [*NAMES, "RabbitMQ"], "stalls": ["Walser", "RabbitMQ"], "acknowledgements": [*NAMES, "RabbitMQ", "NATS"]}
 # The records of a run, by the records in a batch.
 PAPER_RECORDS = {50: 10_000_000, 1: 1_000_000}
 BACKLOG_RECORDS, BACKLOG_BYTES = 300_000_000, 100
@@ -88,6 +89,10 @@ def measure(part: str, names: list[str], scale: float, plots: Path) -> publishin
         import slow_nodes
 
         return slow_nodes.table(names)
+    if part == "stalls":
+        import stalls
+
+        return stalls.table(names)
     if part == "acknowledgements":
         return acknowledgements.table(names)
     if part == "paper":
@@ -109,7 +114,7 @@ def main() -> None:
     parser.add_argument("--server", nargs="+", choices=["Walser", *PEERS], help="the default is all that the part knows")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the minutes and the numbers of records")
     options = parser.parse_args()
-    known = [*NAMES, *FURTHER_PEERS.get(options.part, ())]
+    known = SERVERS.get(options.part, list(NAMES))
     options.server = options.server or known
     if not set(options.server) <= set(known):
         parser.error(f"this part runs only {' and '.join(known)}")
@@ -118,12 +123,12 @@ def main() -> None:
     if Path(sys.prefix) != tools:
         os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
     install.kafka()
-    if options.part == "acknowledgements":
+    brokers.Broker.binary = options.binary.resolve()
+    if options.part in ("stalls", "acknowledgements"):
         acknowledgements.prepare()
     if "RabbitMQ" in options.server:
         rabbitmq.isolate()
-    brokers.Broker.binary = options.binary.resolve()
-    if options.part in ("slow-nodes", "acknowledgements"):
+    if options.part in SERVERS:
         preload.require_dynamic(brokers.Broker.binary)
     is_whole = options.scale == 1 and "Walser" in options.server
     broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is not whole"]

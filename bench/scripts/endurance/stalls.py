@@ -1,0 +1,77 @@
+"""The disks of three nodes stall in turn, while producers send at a fixed rate."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
+from itertools import cycle
+
+from acknowledgements import NODES, WARM_SECONDS, Load, Run, produce, publish
+from servers import WORK, Servers
+from slow_nodes import EVENTS, FAULT_FILES, HEALTHY, environments
+
+from harness import publishing, rabbitmq
+from harness.ports import free_port
+
+LOAD = Load("1 KB, 1,000 a second", 3, 0, rate=1000)
+SECONDS = 6
+STALL_SECONDS = 0.06
+# One disk stalls in each such period.
+PERIOD_SECONDS = 1
+FIGURES = {"median": "p50_us", "p99": "p99_us"}
+
+
+@contextmanager
+def stalls() -> Iterator[None]:
+    """The syncs of one node after the other hang for a moment."""
+    is_over = threading.Event()
+
+    def stall_in_turn() -> None:
+        for path in cycle(FAULT_FILES):
+            if is_over.wait(PERIOD_SECONDS - STALL_SECONDS):
+                return
+            EVENTS["syncs hang"].save(path)
+            is_over.wait(STALL_SECONDS)
+            HEALTHY.save(path)
+
+    thread = threading.Thread(target=stall_in_turn)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+CONDITIONS = {"healthy": nullcontext, "stalls": stalls}
+
+
+def row(title: str, run: Run) -> list[str]:
+    """The latencies under each condition."""
+    run(LOAD, WARM_SECONDS)
+    cells = [title]
+    for condition in CONDITIONS.values():
+        with condition():
+            latencies = [run(LOAD, SECONDS)["latency"] for _ in range(publishing.REPEATS)]
+        cells += [publishing.spread([it[key] / 1000 for it in latencies], 2) for key in FIGURES.values()]
+    print(*cells, sep=" | ", flush=True)
+    return cells
+
+
+def table(names: list[str]) -> publishing.Table:
+    """A row for each server and protocol."""
+    WORK.mkdir(parents=True, exist_ok=True)
+    rows = [["server", *(f"{condition}: {figure} in ms" for condition in CONDITIONS for figure in FIGURES)]]
+    for name in names:
+        with ExitStack() as cleanup:
+            if name == "RabbitMQ":
+                nodes = rabbitmq.start_cluster(WORK, cleanup, environments())
+                rows.append(row("RabbitMQ, quorum queues", partial(publish, [f"amqp://127.0.0.1:{it.ports['amqp']}" for it in nodes])))
+                continue
+
+            addresses = [f"127.0.0.1:{free_port()}" for _ in range(NODES)]
+            servers = Servers(name, NODES, cleanup, environments(), settings=[{"amqp.listeners": it} for it in addresses])
+            rows.append(row("Walser, Kafka's protocol", partial(produce, servers, [])))
+            rows.append(row("the same with `sync.replicas=all`", partial(produce, servers, ["sync.replicas=all"])))
+            rows.append(row("Walser, AMQP", partial(publish, [f"amqp://{it}" for it in addresses])))
+    return rows
