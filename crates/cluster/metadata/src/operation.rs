@@ -190,7 +190,7 @@ pub enum Operation {
     /// that is not in sync.
     RecordReplicatedOffsets(Vec<(PartitionAtEpoch, i64)>),
     /// The leader of these partitions confirms that all in-sync replicas have synced all committed
-    /// records. That completes their moves to a single replica.
+    /// records. That completes their moves to fewer than three replicas.
     ConfirmSync(Vec<PartitionAtEpoch>),
     /// Change where replicas and leaders are, or should be.
     ManagePlacement(crate::placement_control::PlacementCommand),

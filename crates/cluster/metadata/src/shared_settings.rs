@@ -33,7 +33,8 @@ pub enum SafestValue {
 }
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
-pub const SHARED_SETTINGS: [(&str, SafestValue); 23] = [
+pub const SHARED_SETTINGS: [(&str, SafestValue); 24] = [
+    ("crash.recovery.wait.ms", SafestValue::Highest),
     (
         "errors.deadletterqueue.topic.name.prefix",
         SafestValue::Frequent,

@@ -318,9 +318,15 @@ impl Replica {
     /// earlier leader has committed. That stays so until the settings allow a straggler again.
     #[must_use]
     pub fn has_no_straggler(&self) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        // An earlier leader may have committed anything below the start of this epoch.
+        let committed_end = leader
+            .epoch_start_offset()
+            .map(|epoch_start| epoch_start.max(self.high_watermark));
         self.commit_rule.sync_replicas == SyncReplicas::All
-            && self.is_high_watermark_current()
-            && self.fully_stored_end() == Some(self.high_watermark)
+            && committed_end.is_some_and(|end| leader.progress().lowest_stored >= end)
     }
 
     /// Whether this replica leads, and has committed records that it has not stored itself.

@@ -5,10 +5,10 @@
 //! longer count as complete. Still, such a replica has everything that was committed before the
 //! others started. So it can show that one of them has lost records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::{Image, NodeId, TopicId};
+use metadata::{Image, NodeId, NodeList, TopicId};
 use serde::{Deserialize, Serialize};
 
 /// Requests from a node which replicas were complete when it started.
@@ -28,9 +28,9 @@ pub(crate) struct StartSnapshot {
     /// The times are on the node's monotonic clock.
     started_at: Duration,
     seen_at: Duration,
-    incomplete: BTreeSet<(PartitionKey, NodeId)>,
-    /// The epoch of each node's last registration. Empty in the report of an earlier release.
-    #[serde(default)]
+    /// For each topic with replicated partitions, the complete replicas by partition index.
+    complete: BTreeMap<TopicId, Vec<NodeList>>,
+    /// The epoch of each node's last registration.
     broker_epochs: BTreeMap<NodeId, i64>,
     /// Whether the node then found all its disks as it had left them.
     pub(crate) is_intact: bool,
@@ -46,23 +46,25 @@ pub(crate) struct StartReport {
 impl StartSnapshot {
     /// Takes a snapshot of the metadata that a starting node has read at `seen_at`.
     ///
-    /// It records each broker's epoch, and the replicas that may lack committed records: those in
-    /// neither the ISR nor the ELR (eligible leader replicas). After a crash, the controller uses
+    /// It records each broker's epoch, and the replicas that have all committed records: those in
+    /// the ISR or the ELR (eligible leader replicas). After a crash, the controller uses
     /// it to find replicas whose logs it can trust. The caller sets `is_intact` once the disks are
     /// checked.
     pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> StartSnapshot {
-        let mut incomplete = BTreeSet::new();
-        for topic in image.topics() {
-            for (partition_index, partition) in (0..).zip(&topic.partitions) {
-                let is_incomplete = |node: &&NodeId| {
-                    partition
-                        .isr_and_elr()
-                        .all(|complete_node| complete_node != **node)
-                };
-                let nodes = partition.replicas.iter().filter(is_incomplete);
-                incomplete.extend(nodes.map(|node| ((topic.id, partition_index), *node)));
-            }
-        }
+        let complete = image
+            .topics()
+            .filter(|topic| {
+                topic
+                    .partitions
+                    .iter()
+                    .any(|partition| partition.replicas.len() > 1)
+            })
+            .map(|topic| {
+                let partitions = topic.partitions.iter();
+                let complete = partitions.map(|partition| partition.isr_and_elr().collect());
+                (topic.id, complete.collect())
+            })
+            .collect();
         let broker_epochs = image
             .brokers()
             .map(|broker| (broker.id, broker.epoch))
@@ -70,10 +72,16 @@ impl StartSnapshot {
         StartSnapshot {
             started_at,
             seen_at,
-            incomplete,
+            complete,
             broker_epochs,
             is_intact: false,
         }
+    }
+
+    fn was_complete(&self, (topic, partition_index): PartitionKey, node: NodeId) -> bool {
+        let index = usize::try_from(partition_index).ok();
+        let complete = index.and_then(|index| self.complete.get(&topic)?.get(index));
+        complete.is_some_and(|complete| complete.contains(&node))
     }
 
     pub(crate) fn report(&self, now: Duration) -> StartReport {
@@ -118,7 +126,7 @@ pub(crate) fn was_complete_since_start(
         && reports.values().any(|StartReport { start, now }| {
             now.saturating_sub(start.seen_at) <= candidate_uptime + ROLLBACK_TIME_MIN
                 && start.broker_epochs.get(&witness) >= intact_since_epoch
-                && !start.incomplete.contains(&(partition, witness))
+                && start.was_complete(partition, witness)
         })
 }
 
@@ -126,16 +134,38 @@ pub(crate) fn was_complete_since_start(
 mod tests {
     use super::*;
 
+    /// One partition, in which node 1 is complete, and perhaps node 2.
+    fn complete_replicas(has_node_2: bool) -> BTreeMap<TopicId, Vec<NodeList>> {
+        let nodes = [NodeId(1)]
+            .into_iter()
+            .chain(has_node_2.then_some(NodeId(2)));
+        BTreeMap::from([(TopicId::default(), vec![nodes.collect()])])
+    }
+
+    #[test]
+    fn a_node_that_got_its_replica_after_the_start_is_no_witness() {
+        let mut start = StartSnapshot::new(Duration::ZERO, Duration::ZERO, &Image::default());
+        start.is_intact = true;
+        start.complete = complete_replicas(true);
+        let reports =
+            BTreeMap::from([1, 2, 4].map(|node| (NodeId(node), start.report(Duration::ZERO))));
+        let is_witness = |node| {
+            was_complete_since_start(&reports, (TopicId::default(), 0), NodeId(1), NodeId(node))
+        };
+
+        assert!(is_witness(2));
+        assert!(!is_witness(4));
+    }
+
     /// Node 1 has run for 10 seconds, and node 2 for `uptime`. Each has seen node 2 complete, or
     /// not.
     fn counts_node_2(uptime: u64, is_complete_for: [bool; 2], is_intact: bool) -> bool {
         let key = (TopicId::default(), 0);
         let report = |uptime, is_complete: bool| {
-            let incomplete = BTreeSet::from_iter((!is_complete).then_some((key, NodeId(2))));
             let start = StartSnapshot {
                 started_at: Duration::ZERO,
                 seen_at: Duration::ZERO,
-                incomplete,
+                complete: complete_replicas(is_complete),
                 broker_epochs: BTreeMap::new(),
                 is_intact,
             };
@@ -180,9 +210,7 @@ mod tests {
             let mut start = StartSnapshot::new(Duration::ZERO, Duration::ZERO, &Image::default());
             start.is_intact = true;
             start.broker_epochs.insert(NodeId(2), epoch);
-            start
-                .incomplete
-                .extend((!is_complete).then_some((key, NodeId(2))));
+            start.complete = complete_replicas(is_complete);
             start.report(Duration::ZERO)
         };
         let counts_after = |epoch: i64| {

@@ -156,14 +156,27 @@ impl WatermarkTasks {
         }
     }
 
-    /// Completes the moves that reduce a partition to a single replica, by confirming to the
-    /// controller that this replica is no straggler. Sleeps until the metadata changes while this
+    /// Completes the moves that reduce a partition to one or two replicas, by confirming to the
+    /// controller that it has no straggler. Sleeps until the metadata changes while this
     /// node leads no such partition.
     pub async fn confirm_syncs(self: Arc<WatermarkTasks>) {
         let mut applied = self.node.applied_version.subscribe();
         loop {
             applied.mark_unchanged();
             let awaited = self.replicas_awaiting_confirmation();
+            for (_, replica) in &awaited {
+                // Only an open log tells where the epoch began, and no follower may be left to open
+                // it.
+                if replica.log_if_open().is_none() {
+                    let replica = replica.clone();
+                    let _ = self
+                        .replicas
+                        .cold_reads
+                        .run(move || replica.log().map(drop))
+                        .await;
+                }
+            }
+
             let confirmed = Vec::from_iter(
                 awaited
                     .iter()
@@ -186,8 +199,8 @@ impl WatermarkTasks {
         }
     }
 
-    /// The partitions that this node leads, and whose move to a single replica has that replica in
-    /// sync.
+    /// The partitions that this node leads, and whose move needs a confirmation and has its
+    /// target in sync.
     fn replicas_awaiting_confirmation(&self) -> Vec<(PartitionAtEpoch, Arc<Partition>)> {
         let image = self.node.image();
         let mut awaited = Vec::new();

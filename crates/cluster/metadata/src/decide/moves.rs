@@ -7,8 +7,8 @@
 //!
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it
 //! loses no committed record, even if the topic allows unclean elections. If two replicas have all
-//! committed records and the target has room for two, two keep them. A single one keeps them only
-//! once its leader has confirmed that it is no straggler, and so has synced them.
+//! committed records and the target has room for two, two keep them. A move down to one or two
+//! replicas ends only once the leader has confirmed that none is a straggler.
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;

@@ -15,7 +15,7 @@ pub(super) enum Mutant {
     CrashIsIgnored,
     /// The loser of a comparison may lead without another one.
     ComparisonForgetsCrash,
-    /// A move drops all replicas but one without the leader's confirmation.
+    /// A move down to one or two replicas ends without the leader's confirmation.
     LastReplicaIsUnconfirmed,
 }
 

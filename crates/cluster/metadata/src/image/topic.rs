@@ -63,11 +63,11 @@ pub struct Reassignment {
 }
 
 impl Reassignment {
-    /// Whether it reduces several replicas to one, which may be a straggler. It then ends only
-    /// through [`crate::Operation::ConfirmSync`].
+    /// Whether it reduces the replicas to one or two, which leaves no room for a straggler. It then
+    /// ends only through [`crate::Operation::ConfirmSync`].
     #[must_use]
     pub fn needs_sync_confirmation(&self) -> bool {
-        self.origin.len() > 1 && self.target.len() == 1
+        self.target.len() < self.origin.len() && self.target.len() <= 2
     }
 }
 

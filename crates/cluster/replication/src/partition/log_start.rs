@@ -8,7 +8,7 @@ use std::sync::Arc;
 use log::LogError;
 use records::{LeaderEpoch, Offset};
 
-use super::Partition;
+use super::{Partition, log_ends_of};
 
 /// A log start that a follower has heard of and not stored yet.
 #[derive(Clone, Copy, Debug)]
@@ -19,13 +19,8 @@ pub(super) struct LeaderLogStart {
 
 impl Partition {
     /// Queues the log start that the leader of `epoch` has sent, if it is later than this
-    /// replica's. Only committed records are deleted.
-    pub(super) fn follow_log_start(
-        self: &Arc<Partition>,
-        epoch: LeaderEpoch,
-        leader_start: Offset,
-    ) {
-        let offset = leader_start.min(self.high_watermark());
+    /// replica's.
+    pub(super) fn follow_log_start(self: &Arc<Partition>, epoch: LeaderEpoch, offset: Offset) {
         if offset <= self.local_start() {
             return;
         }
@@ -41,7 +36,7 @@ impl Partition {
         }
     }
 
-    /// Deletes the records below the queued log start. It blocks.
+    /// Deletes the committed records below the queued log start. It blocks.
     pub(crate) fn store_leader_log_start(self: &Arc<Partition>) -> Result<(), LogError> {
         let Some(LeaderLogStart { epoch, offset }) = self.state.lock().leader_log_start.take()
         else {
@@ -49,6 +44,12 @@ impl Partition {
         };
         // The lock order demands that the log is opened first.
         let log = self.log()?;
+        if self.high_watermark() < offset {
+            // A straggler's high watermark ends at what it has stored.
+            log.commit()?;
+            self.record_stored(|| log_ends_of(&log).stored_end);
+        }
+
         let _no_truncation = self.truncation_lock.lock();
         // In a later epoch, the log may have other records at these offsets.
         if self.leader_epoch() != epoch {

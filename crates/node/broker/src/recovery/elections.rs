@@ -99,6 +99,7 @@ impl Cluster {
         is_selected: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
     ) -> Vec<PartitionRecoveryPlan> {
         let image = self.node.image();
+        let defaults = to_controller_defaults(&self.node.config_at_start, self.node.id);
         let mut plans = Vec::new();
         let mut partitions_by_node = BTreeMap::<NodeId, Vec<PartitionKey>>::new();
         for topic in image.topics() {
@@ -135,6 +136,9 @@ impl Cluster {
                         .isr_and_elr()
                         .filter(|node| image.is_alive(*node))
                         .collect(),
+                    witnesses: Vec::new(),
+                    allows_straggler: partition.replicas.len() >= 3
+                        && defaults.min_in_sync(&image, topic, partition_index) >= 2,
                     delays_delivery: super::delays_delivery(&image, topic),
                 });
             }
@@ -427,6 +431,9 @@ let states = tokio::select! {
             }
 
             let image = self.node.image();
+            for plan in &mut plans {
+                plan.witnesses = waits.witnesses(&image, (plan.of.topic, plan.of.partition), &[]);
+            }
             let mut elections = Vec::new();
             for plan in &plans {
                 let Some(topic) = image.topic_by_id(plan.of.topic) else {

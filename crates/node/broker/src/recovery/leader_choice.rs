@@ -33,6 +33,10 @@ pub struct PartitionRecoveryPlan {
     pub replicas: Vec<(NodeId, ReplicaState)>,
     /// The live ones that the metadata knows to have all committed records.
     pub complete: Vec<NodeId>,
+    /// Those that were complete when the first of them returned from a crash.
+    pub witnesses: Vec<NodeId>,
+    /// Whether the partition's settings allow a straggler.
+    pub allows_straggler: bool,
     /// Whether the topic has `delivery.delay`.
     pub delays_delivery: bool,
 }
@@ -108,6 +112,7 @@ impl PartitionRecoveryPlan {
         let may_lead = |log: &ReplicaLog| {
             if has_complete_replica {
                 self.complete_replica_contained_in(log.node).is_some()
+                    || self.may_extend_emptied_straggler(log)
             } else {
                 log.log_end >= highest_committed
             }
@@ -125,6 +130,16 @@ impl PartitionRecoveryPlan {
             .filter(may_lead)
             .min_by_key(rank)
             .map(|log| log.node)
+    }
+
+    /// Whether `log` is longer than the only complete one, which is empty and may be a straggler's.
+    /// An empty log cannot show whether `log` has its lost records, or those of a deposed leader.
+    /// So `log` is proposed, but only an operator elects it.
+    fn may_extend_emptied_straggler(&self, log: &ReplicaLog) -> bool {
+        let complete_logs =
+            Vec::from_iter(self.logs().filter(|log| self.complete.contains(&log.node)));
+        self.allows_straggler
+            && matches!(complete_logs[..], [only] if only.last_epoch < 0 && only.log_end < log.log_end)
     }
 
     /// The committed records that electing `leader` would lose: for each other replica that has
@@ -156,6 +171,7 @@ impl PartitionRecoveryPlan {
         // known to have committed records up to there.
         let leader_has_committed = |end: i64| {
             self.complete.contains(&leader)
+                || self.witnesses.contains(&leader)
                 || self
                     .logs()
                     .any(|log| log.node == leader && log.committed >= end)
@@ -280,8 +296,8 @@ impl PartitionRecoveryPlan {
             .topic_by_id(self.of.topic)?
             .partition(self.of.partition)?;
         let election = self.build_election(self.choose_leader())?;
-        // If a replica with all committed records is alive but cannot open its log, an operator has
-        // to decide.
+        // An operator has to decide if a replica with all committed records is alive, but cannot
+        // open its log or vouch for the chosen one.
         if !self.complete.is_empty() && election.contains_log_of.is_none() {
             return None;
         }
@@ -325,6 +341,8 @@ mod tests {
             of,
             replicas,
             complete: Vec::new(),
+            witnesses: Vec::new(),
+            allows_straggler: false,
             delays_delivery: false,
         }
     }
@@ -389,6 +407,24 @@ mod tests {
             Some(NodeId(2)),
             "node 1 may have been rolled back"
         );
+    }
+
+    #[test]
+    fn an_emptied_straggler_does_not_beat_the_replica_that_has_its_lost_records() {
+        let logs: [(&[(i32, i64)], i64); 2] = [(&[(-1, 100)], 100), (&[(1, 101)], 50)];
+        let elect = |witnesses: &[NodeId]| {
+            let plan = PartitionRecoveryPlan {
+                complete: vec![NodeId(1)],
+                witnesses: witnesses.to_vec(),
+                allows_straggler: true,
+                ..plan(&logs)
+            };
+            let election = plan.build_election(plan.choose_leader()).unwrap();
+            (election.leader, election.contains_log_of)
+        };
+
+        assert_eq!(elect(&[NodeId(2)]), (Some(NodeId(2)), Some(NodeId(1))));
+        assert_eq!(elect(&[]), (Some(NodeId(2)), None), "an operator decides");
     }
 
     /// Three nodes are back after a crash. The replicas on the nodes 1 and 2 are complete.

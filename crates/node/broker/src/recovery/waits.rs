@@ -56,18 +56,27 @@ impl SecondReplicaWaits {
         partition: &PartitionImage,
         absent: &[NodeId],
     ) -> bool {
-        if !image.lacks_second_replica_without(partition, absent) {
-            return false;
-        }
+        image.lacks_second_replica_without(partition, absent)
+            && self.witnesses(image, key, absent).len() < witnesses_needed(partition.replicas.len())
+    }
 
-        // The start reports say nothing about a replica that a reassignment has added since.
+    /// The other replicas that were complete when the first complete one returned from its crash,
+    /// and that are back with their disks intact. Replicas on `absent` nodes do not count as back.
+    pub(super) fn witnesses(
+        &self,
+        image: &Image,
+        key: PartitionKey,
+        absent: &[NodeId],
+    ) -> Vec<NodeId> {
         let (topic, partition_index) = key;
-        if image
+        // A reassignment may have dropped a replica and added it again, empty.
+        let partition = image
             .topic_by_id(topic)
-            .is_some_and(|topic_image| topic_image.reassignments.contains_key(&partition_index))
-        {
-            return true;
-        }
+            .filter(|topic| !topic.reassignments.contains_key(&partition_index))
+            .and_then(|topic| topic.partition(partition_index));
+        let Some(partition) = partition else {
+            return Vec::new();
+        };
 
         // A node counts only if it has not restarted since its start report was requested.
         let is_back = |node: &NodeId| {
@@ -77,17 +86,15 @@ impl SecondReplicaWaits {
                 })
         };
         let Some(first_replica) = partition.isr_and_elr().find(is_back) else {
-            return true;
+            return Vec::new();
         };
-        let witnesses = partition
+        partition
             .replicas
             .iter()
             .copied()
             .filter(|node| *node != first_replica && is_back(node))
-            .filter(|node| {
-                was_complete_since_start(&self.start_reports, key, first_replica, *node)
-            });
-        witnesses.count() < witnesses_needed(partition.replicas.len())
+            .filter(|node| was_complete_since_start(&self.start_reports, key, first_replica, *node))
+            .collect()
     }
 
     /// Tracks since when each partition has waited after a crash for a second replica with all

@@ -127,3 +127,12 @@ fn only_the_straggler_is_dropped_and_it_returns_after_its_sync() {
         Some(2)
     );
 }
+
+#[test]
+fn a_leader_that_cannot_commit_has_no_straggler_once_it_has_synced() {
+    let mut replica = majority_leader(3, 1, 2, 10);
+    replica.set_sync_replicas(SyncReplicas::All);
+    assert!(!replica.has_no_straggler());
+    replica.on_stored(Offset(10));
+    assert!(replica.has_no_straggler());
+}

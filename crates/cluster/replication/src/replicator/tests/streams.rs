@@ -314,7 +314,7 @@ async fn a_straggler_goes_on_copying_while_it_stores_a_log_start() {
     let second = cluster.nodes[0].append(0, "second").unwrap();
     assert_eq!(outcome(&leader, &second).await, Ok(()));
 
-    leader.log().unwrap().advance_log_start(Offset(1)).unwrap();
+    leader.log().unwrap().advance_log_start(Offset(2)).unwrap();
     for _ in 0..3 {
         let appended = cluster.nodes[0].append(0, "more").unwrap();
         assert_eq!(outcome(&leader, &appended).await, Ok(()));
@@ -322,6 +322,6 @@ async fn a_straggler_goes_on_copying_while_it_stores_a_log_start() {
 
     drop(stall);
     let straggler = cluster.nodes[2].partition(0);
-    until("the log start", || straggler.local_start() == Offset(1)).await;
+    until("the log start", || straggler.local_start() == Offset(2)).await;
     cluster.stop().await;
 }

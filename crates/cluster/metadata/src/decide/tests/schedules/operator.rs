@@ -207,12 +207,12 @@ pub(super) fn wrong_safety(
         .count()
         .min(ControllerDefaults::default().min_in_sync(before, old_topic, number));
     let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
-    let is_reduced_to_one =
-        old_topic.replication_factor(number) > 1 && now.replicas.len() == 1 && old.isr.len() > 1;
+    let drops_synced_copy = now.replicas.len() < old_topic.replication_factor(number).min(3)
+        && now.replicas.len() < old.isr.len();
     let rules = [
         (
-            "the last replica is known to be no straggler",
-            !is_reduced_to_one || matches!(operation, Operation::ConfirmSync(_)),
+            "the last two replicas are known to be no stragglers",
+            !drops_synced_copy || matches!(operation, Operation::ConfirmSync(_)),
         ),
         (
             "eligible replicas are replicas outside the ISR",
