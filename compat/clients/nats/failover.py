@@ -65,13 +65,13 @@ def discovery(scene: Scene) -> None:
 
 
 @scenario
-def local_members(scene: Scene) -> None:
-    """A queue group prefers the members at the publisher's node."""
+def members_take_turns(scene: Scene) -> None:
+    """The members of a queue group take turns, whichever node the publisher uses."""
     start(scene)
     members = [scene.bare(f"SUB {scene.name}.a q 1", f"SUB {scene.name} 2", node=it) for it in range(3)]
     for node in range(3):
-        scene.bare(node=node).do(*[pub(f"{scene.name}.a")] * 20, pub(scene.name, b"end"))
-        expect(f"the messages from node {node + 1}", [len(it.before()) for it in members], [20 * (it == node) for it in range(3)])
+        scene.bare(node=node).do(*[pub(f"{scene.name}.a")] * 21, pub(scene.name, b"end"))
+        expect(f"the messages from node {node + 1}", [len(it.before()) for it in members], [7, 7, 7])
 
 
 @scenario

@@ -20,6 +20,7 @@ mod mounts;
 mod outdated;
 mod permissions;
 mod publishers;
+mod queue_groups;
 mod recovery;
 mod retention;
 mod secured;

@@ -9,6 +9,8 @@ pub(crate) mod calls;
 pub(crate) mod clients;
 pub(crate) mod discovery;
 pub(crate) mod feeds;
+pub(crate) mod group_feeds;
+pub(crate) mod group_progress;
 pub(crate) mod inboxes;
 pub(crate) mod inspect;
 pub(crate) mod mesh;

@@ -41,6 +41,7 @@ pub fn attach(gateway: &Gateway) {
     internal_client.run_coordinator(&router.actor_shards.coordinator);
     internal_client.spawn(router.clone().run_maintenance());
     internal_client.spawn(router.clone().serve_actors());
+    router.serve_group_feeds();
     driver::state::serve_state_requests(internal_client);
     gateway.attach_extension(&router);
     insight::register_protocol(gateway, Arc::new(driver::inspect::SubjectInspector(router)));

@@ -47,6 +47,9 @@ pub(crate) const MEMBERS_MAX: usize = 10_000;
 pub(crate) const SHARED_PAYLOAD_BYTES: usize = 8 << 10; // internal
 /// A subscriber with more unsent bytes reads stored events from the log.
 pub(crate) const BEHIND_BYTES: usize = 2 << 20; // internal
+/// Subjects of one partition whose stored events wait for lagging members of a queue group. Beyond it, the whole group waits.
+/// nats-server: has no stored events.
+pub(crate) const HELD_SUBJECTS_MAX: usize = 10_000;
 /// Unsent bytes for an HTTP subscriber before it is disconnected.
 /// nats-server: has no subscribers over HTTP.
 pub(crate) const WATCH_BYTES_MAX: usize = 8 << 20;

@@ -21,7 +21,7 @@ use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
 
 use crate::agent::NatsAgent;
 use crate::driver::append_queue::{AppendQueue, PendingEvent};
-use crate::driver::clients::{ClientState, OperationError, Subscription};
+use crate::driver::clients::{ClientState, OperationError, Subscription, Turns};
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::{Audience, callback_subjects};
 use crate::driver::signal::Identity;
@@ -319,6 +319,7 @@ impl Client {
             queue: queue.map(Arc::from),
             delivered: 0.into(),
             max_messages: u64::MAX.into(),
+            turns: Turns::default(),
         };
 
         let outcome = if may_read {
@@ -334,6 +335,11 @@ impl Client {
         }
         self.has_unflushed_subscriptions = true;
 
+        if queue.is_some() {
+            let gets_stored_events = router.table.read().group_feeds.overlaps(&filter);
+            let waiting = async move { router.wait_for_group_feeds(&filter).await };
+            return Ok(gets_stored_events.then(|| waiting.boxed()));
+        }
         if router.are_feeds_positioned(&filter) {
             return Ok(None);
         }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use env::clock::Deadline;
@@ -54,8 +54,19 @@ pub(crate) struct Subscription {
     pub delivered: AtomicU64,
     /// The subscription ends once it has delivered this many messages.
     pub max_messages: AtomicU64,
+    pub turns: Turns,
     /// Counts the subscription's size against the node's limit for as long as it exists.
     pub _memory: broker::security::PoolReservation,
+}
+
+/// How many turns the members of a queue group have had. The first member counts for all, so the
+/// services that share a group's name do not share a count.
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// For the messages that enter the cluster at this node.
+    pub of_all_members: AtomicUsize,
+    /// For the messages that other nodes forward.
+    pub of_local_members: AtomicUsize,
 }
 
 /// The inboxes that a connection may reply to, as hashes in two generations.

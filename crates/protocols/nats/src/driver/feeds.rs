@@ -1,4 +1,5 @@
-//! Follows the topics of stored events, once for all subscribers of this node.
+//! Follows the topics of stored events, once for all subscribers of this node that are in no queue
+//! group.
 //!
 //! A subscriber that falls behind leaves its feed, and reads the log at its own pace. It rejoins
 //! under the feed's lock when its cursor has reached the feed's position, so it gets every record
@@ -6,10 +7,10 @@
 
 use gateway::PartitionId;
 use std::collections::HashSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::Image;
 use env::clock::{sleep, timeout};
 use gateway::following::{EpochBoundary, ReadOutcome};
 use gateway::limits::{RETRY_BACKOFF, SPREAD_WAIT};
@@ -20,22 +21,45 @@ use subjects::service::Mode;
 
 use super::clients::Subscription;
 use super::router::SubjectRouter;
-use super::routing::DeliveryKind;
-use super::signal::InterestChange;
+use super::signal::{Interest, InterestChange};
 use super::sink::{BufferLevel, Delivery, DeliveryBatch};
-use super::table::{FeedProgress, PartitionFeed, RoutingTable, Subscriber, WithTask};
+use super::table::{
+    FeedProgress, PartitionFeed, RoutingTable, StoredPartition, Subscriber, WithTask,
+};
 use crate::metrics::DropReason;
 use crate::record;
 
 /// How long one read of a feed waits. After twice that it is repeated, because its outcome can be
 /// lost with a link.
-const FETCH_WAIT: Duration = Duration::from_secs(3);
+pub(super) const FETCH_WAIT: Duration = Duration::from_secs(3);
 /// How often a lagging subscriber is checked for free buffer space.
 const BUFFER_POLL_PERIOD: Duration = Duration::from_millis(5);
 
+impl StoredPartition {
+    /// The partitions of the topic that stores the events of `pattern`. A missing topic has none.
+    pub(super) fn all_of(
+        image: &Image,
+        pattern: &Arc<str>,
+        topic: &Arc<str>,
+    ) -> Vec<StoredPartition> {
+        let Some(topic_image) = image.topic(topic) else {
+            return Vec::new();
+        };
+        let partition = |index| StoredPartition {
+            id: PartitionId::of(topic_image, index),
+            pattern: pattern.clone(),
+            topic: topic.clone(),
+        };
+        (0..)
+            .take(topic_image.partitions.len())
+            .map(partition)
+            .collect()
+    }
+}
+
 impl SubjectRouter {
-    /// Updates the count of local subscription filters for each service that overlaps `filter` and
-    /// stores its messages in a topic.
+    /// Updates the count of local interests outside of queue groups, for each service that overlaps
+    /// `interest` and stores its messages in a topic.
     ///
     /// While that count is above zero, this node tails the topic for its subscribers, with one task
     /// (feed) for each partition. So this starts or stops those tasks when the count leaves or
@@ -43,11 +67,15 @@ impl SubjectRouter {
     pub(crate) fn update_feed_demand(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
-        filter: &str,
+        interest: &Interest,
         change: InterestChange,
     ) {
+        if interest.queue.is_some() {
+            return;
+        }
         let mut has_changed = false;
-        for pattern in RoutingTable::stored_patterns_overlapping(&table.services, filter) {
+        for pattern in RoutingTable::stored_patterns_overlapping(&table.services, &interest.filter)
+        {
             let count = table.feed_demand.entry(pattern.clone()).or_default();
             match change {
                 InterestChange::Added => {
@@ -69,7 +97,9 @@ impl SubjectRouter {
     /// in a topic.
     pub(crate) fn recount_feed_demand(table: &mut RoutingTable) {
         table.feed_demand.clear();
-        for pattern in table.local_interests.values().flat_map(|interest| {
+        let interests = table.local_interests.values();
+        let ungrouped = interests.filter(|interest| interest.queue.is_none());
+        for pattern in ungrouped.flat_map(|interest| {
             RoutingTable::stored_patterns_overlapping(&table.services, &interest.filter)
         }) {
             *table.feed_demand.entry(pattern.clone()).or_default() += 1;
@@ -88,17 +118,14 @@ impl SubjectRouter {
                 continue;
             };
             let pattern_and_topic = (pattern.clone(), topic_name.clone());
-            let ids = image.topic(topic_name).into_iter().flat_map(|topic| {
-                (0..)
-                    .take(topic.partitions.len())
-                    .map(|index| PartitionId::of(topic, index))
-            });
-
-            for id in ids {
+            for source in StoredPartition::all_of(&image, pattern, topic_name) {
+                let id = source.id;
                 partitions.insert(id);
-                if table.feeds.get(&id).is_none_or(|feed| {
-                    (&feed.state.pattern, &feed.state.topic) != (pattern, topic_name)
-                }) {
+                if table
+                    .feeds
+                    .get(&id)
+                    .is_none_or(|feed| feed.state.source != source)
+                {
                     let progress = FeedProgress {
                         // A topic that was already followed has got a new partition, which is read
                         // from offset 0. `None` makes the feed look up the log's end.
@@ -110,9 +137,7 @@ impl SubjectRouter {
                         ..FeedProgress::default()
                     };
                     let feed = Arc::new(PartitionFeed {
-                        partition: id,
-                        pattern: pattern.clone(),
-                        topic: topic_name.clone(),
+                        source,
                         progress: progress.into(),
                     });
                     table.feeds.insert(
@@ -137,8 +162,9 @@ impl SubjectRouter {
         let mut overlapping = table
             .feeds
             .values()
-            .filter(|feed| subjects::overlap(&feed.state.pattern, filter));
+            .filter(|feed| subjects::overlap(&feed.state.source.pattern, filter));
         overlapping.all(|feed| feed.state.progress.lock().position.is_some())
+            && table.group_feeds.have_started(filter)
     }
 
     /// Waits until all feeds (partition readers) whose pattern overlaps `filter` have found their
@@ -181,16 +207,16 @@ impl SubjectRouter {
         let Some(fetch_offset) = fetch_offset else {
             let log_end = self
                 .internal_client()
-                .resolve_offset(feed.partition, Position::End)
+                .resolve_offset(feed.source.id, Position::End)
                 .await?;
             let mut progress = feed.progress.lock();
             progress.position = Some(log_end);
-            progress.epoch = self.internal_client.leader_epoch(feed.partition);
+            progress.epoch = self.internal_client.leader_epoch(feed.source.id);
             return Ok(());
         };
 
         let fetch = self.internal_client().read_for_subscribers(
-            feed.partition,
+            feed.source.id,
             (fetch_offset, last_epoch),
             FETCH_WAIT,
         );
@@ -223,11 +249,11 @@ impl SubjectRouter {
         // An aborted feed runs until its next wait, and must not deliver meanwhile.
         if table
             .feeds
-            .get(&feed.partition)
+            .get(&feed.source.id)
             .is_some_and(|current| Arc::ptr_eq(&current.state, feed))
         {
             for stored in &fetched.messages {
-                self.with_delivery(feed, stored, |delivery| {
+                self.with_delivery(&feed.source, stored, |delivery| {
                     self.fan_out(
                         &table,
                         feed,
@@ -245,17 +271,16 @@ impl SubjectRouter {
         Ok(())
     }
 
-    /// Converts a record of the partition that `feed` tails to a NATS message, and calls `deliver`
-    /// with it.
-    fn with_delivery<T>(
+    /// Converts a record of `source` to a NATS message, and calls `deliver` with it.
+    pub(super) fn with_delivery<T>(
         &self,
-        feed: &PartitionFeed,
+        source: &StoredPartition,
         stored: &StoredRecord,
         deliver: impl FnOnce(&Delivery<'_>) -> T,
     ) -> T {
         let record = stored::parse_record(&stored.record);
-        let subject = record::subject_of(&feed.pattern, &record);
-        let topic_partition = (&*feed.topic, stored.partition);
+        let subject = record::subject_of(&source.pattern, &record);
+        let topic_partition = (&*source.topic, stored.partition);
         let id =
             messages::full_message_id(&record, topic_partition, stored.offset, stored.timestamp);
         let headers = record::headers_of(&record, &id, stored.partition, stored.offset);
@@ -268,9 +293,9 @@ impl SubjectRouter {
         deliver(&Delivery::new(message, &self.budget))
     }
 
-    /// Delivers a record of a tailed partition to the local subscribers that are not lagging, and
-    /// to one member of each queue group. A subscriber whose send buffer fills up leaves the shared
-    /// feed, and catches up from the log by itself.
+    /// Delivers a record of a tailed partition to the local subscribers that are not lagging. A
+    /// subscriber whose send buffer fills up leaves the shared feed, and catches up from the log by
+    /// itself.
     fn fan_out(
         self: &Arc<SubjectRouter>,
         table: &RoutingTable,
@@ -281,18 +306,14 @@ impl SubjectRouter {
         batch: &mut DeliveryBatch,
     ) {
         let subject = delivery.message.subject;
-        let topic = &*feed.topic;
+        let topic = &*feed.source.topic;
         let selection = table.subject_tree.select(subject);
         let ungrouped = selection
             .ungrouped()
             .filter_map(Subscriber::as_local)
             .filter(|subscription| self.may_read(&subscription.client.identity, subject, topic));
-        let members = selection
-            .queue_groups()
-            .into_iter()
-            .filter_map(|group| self.choose_local_member(table, group, subject, topic));
 
-        for subscription in ungrouped.chain(members) {
+        for subscription in ungrouped {
             if !progress.lagging.contains_key(&subscription.id)
                 && self
                     .deliver(subscription, delivery, batch)
@@ -306,29 +327,6 @@ impl SubjectRouter {
                 ));
             }
         }
-    }
-
-    /// The member of a queue group that gets a stored message on `subject`, if that member is on
-    /// this node. Every node with a member tails the topic, and chooses the same member by a hash.
-    fn choose_local_member<'a>(
-        &self,
-        table: &'a RoutingTable,
-        group: &str,
-        subject: &str,
-        topic: &str,
-    ) -> Option<&'a Arc<Subscription>> {
-        let rank = |member: &&Subscriber| {
-            BuildHasherDefault::<DefaultHasher>::new()
-                .hash_one((subject, member.connection(self.node_id)))
-        };
-        let members = table
-            .subject_tree
-            .select(subject)
-            .members(Some(group), None, 0);
-        members
-            .filter(|member| self.is_eligible_member(member, subject, topic, DeliveryKind::Message))
-            .min_by_key(rank)?
-            .as_local()
     }
 
     /// Reads a partition from `cursor` for a subscription that has fallen behind, at its own pace.
@@ -351,7 +349,7 @@ impl SubjectRouter {
                 .table
                 .read()
                 .feeds
-                .get(&feed.partition)
+                .get(&feed.source.id)
                 .is_some_and(|current| Arc::ptr_eq(&current.state, &feed));
 
             // Rejoining under the feed's lock ensures that no record is missed or delivered twice.
@@ -376,17 +374,18 @@ impl SubjectRouter {
             let fetch = || async {
                 let _permit = self
                     .internal_client
-                    .acquire_catch_up_permit(feed.partition, cursor)
+                    .acquire_catch_up_permit(feed.source.id, cursor)
                     .await;
                 self.internal_client()
-                    .read_at_position(feed.partition, (cursor, epoch), Duration::ZERO)
+                    .read_at_position(feed.source.id, (cursor, epoch), Duration::ZERO)
                     .await
             };
             // The fetch counts against the node's memory for deliveries.
             match stored::read_within_budget(
-                self.budget
-                    .deliveries()
-                    .new_reservation_for(&subscription.client.identity.principal, &feed.topic),
+                self.budget.deliveries().new_reservation_for(
+                    &subscription.client.identity.principal,
+                    &feed.source.topic,
+                ),
                 ReadOutcome::messages,
                 fetch,
             )
@@ -422,24 +421,18 @@ impl SubjectRouter {
         records: impl Iterator<Item = &'a StoredRecord>,
     ) -> Option<i64> {
         let mut batch = DeliveryBatch::default();
-        let table = self.table.read();
-        let topic = &*feed.topic;
+        // A subscription ends under the write lock, and must get nothing afterwards.
+        let _table = self.table.read();
+        let topic = &*feed.source.topic;
         let mut deliver = |delivery: &Delivery<'_>| {
             let subject = delivery.message.subject;
-            let is_recipient = match &subscription.queue {
-                Some(group) => self
-                    .choose_local_member(&table, group, subject, topic)
-                    .is_some_and(|member| member.id == subscription.id),
-                None => {
-                    subjects::matches(&subscription.filter, subject)
-                        && self.may_read(&subscription.client.identity, subject, topic)
-                }
-            };
+            let is_recipient = subjects::matches(&subscription.filter, subject)
+                && self.may_read(&subscription.client.identity, subject, topic);
             is_recipient
                 && self.deliver(subscription, delivery, &mut batch) != Some(BufferLevel::Low)
         };
         for stored in records {
-            let must_stop = self.with_delivery(feed, stored, &mut deliver);
+            let must_stop = self.with_delivery(&feed.source, stored, &mut deliver);
             if must_stop {
                 return Some(stored.offset + 1);
             }

@@ -159,7 +159,7 @@ impl SubjectInspector {
         plan.steps.extend(subscribers.map(|member| {
             let (filter, queue) = match member {
                 Subscriber::Local(subscription) => (&subscription.filter, &subscription.queue),
-                Subscriber::Remote(_, interest) => (&interest.filter, &interest.queue),
+                Subscriber::Remote(_, interest, _) => (&interest.filter, &interest.queue),
             };
 
             // A client needs only the name of an inbox to send to it, so the view hides that name.

@@ -4,7 +4,7 @@
 //! Each change of a node's interests has the next version, and is sent under the lock that made it.
 //! A node that sees a gap keeps what it has, and asks for the whole table.
 
-use gateway::link::SignalReader;
+use gateway::link::{SignalReader, TrafficClass};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use gateway::limits::SPREAD_WAIT;
 use subjects::Peer;
 use tokio::sync::oneshot;
 
+use super::clients::Turns;
 use super::router::SubjectRouter;
 use super::signal::{Interest, InterestChange, NodeRequest, NodeResponse, Signal};
 use super::sink::{DeliveryBatch, NodeEvent};
@@ -109,6 +110,9 @@ impl SubjectRouter {
                     );
                 });
             }
+            Signal::GroupProgress(partition, progress) => {
+                self.merge_group_progress(partition, &progress);
+            }
             Signal::Response(id, response) => {
                 drop(
                     self.pending_requests
@@ -172,7 +176,9 @@ impl SubjectRouter {
         if !self.auth().is_auth_disabled() {
             table.inbox_owners.track_interest(interest, change);
         }
-        self.update_feed_demand(table, &interest.filter, change);
+        self.update_feed_demand(table, interest, change);
+        table.count_group_member(interest, change);
+        self.apply_group_changes(table);
     }
 
     /// Changes where clients reach this node.
@@ -309,6 +315,18 @@ impl SubjectRouter {
         }
     }
 
+    /// Marks each other node as unreachable when the link to it fails. That shows a dead node long
+    /// before the cluster fences it.
+    pub(crate) async fn watch_links(&self) {
+        let link = self.internal_client.router.link();
+        let nodes = Vec::from_iter(self.table.read().remote_nodes.keys().copied());
+        let watches = nodes.into_iter().map(|node| async move {
+            link.disconnected(NodeId(node), TrafficClass::Data).await;
+            self.table.write().mark_unreachable(node);
+        });
+        join_all(Vec::from_iter(watches)).await;
+    }
+
     /// Brings the routing table's other nodes in line with the cluster metadata. Drops the
     /// subscriptions of nodes that were fenced or restarted, and returns their ids. Asks new nodes
     /// for theirs.
@@ -373,7 +391,7 @@ impl SubjectRouter {
     /// snapshot that it has sent. Local clients are told of a new address. If `version` is the one
     /// that is known already, the interests stay.
     fn apply_snapshot(
-        &self,
+        self: &Arc<SubjectRouter>,
         node: i32,
         version: u64,
         interests: Vec<Arc<Interest>>,
@@ -386,6 +404,7 @@ impl SubjectRouter {
         let previous_version = remote_node.version.replace(version);
         let is_unchanged = previous_version == Some(version);
         remote_node.is_unresponsive = false;
+        remote_node.is_unreachable = false;
         if remote_node.address != address {
             remote_node.address = address;
             table
@@ -398,6 +417,8 @@ impl SubjectRouter {
             for interest in interests {
                 self.add_remote_interest(&mut table, node, interest);
             }
+            // This comes last, so that a group with members before and after keeps its progress.
+            self.apply_group_changes(&mut table);
         }
     }
 
@@ -407,7 +428,7 @@ impl SubjectRouter {
     /// None was lost if `version` is the last known version plus `increment`, which is 1 for a
     /// change and 0 for a heartbeat.
     fn apply_if_in_sequence(
-        &self,
+        self: &Arc<SubjectRouter>,
         node: i32,
         version: u64,
         increment: u64,
@@ -417,12 +438,16 @@ impl SubjectRouter {
         let Some(remote_node) = table.remote_nodes.get_mut(&node) else {
             return;
         };
+        remote_node.is_unreachable = false;
         let last_version = remote_node.version;
         let was_unresponsive = std::mem::take(&mut remote_node.is_unresponsive);
         let is_in_sequence = last_version.is_some_and(|previous| previous + increment == version);
         remote_node.version = is_in_sequence.then_some(version);
         match remote_node.version {
-            Some(_) => apply(&mut table),
+            Some(_) => {
+                apply(&mut table);
+                self.apply_group_changes(&mut table);
+            }
             // An unresponsive node may have missed the earlier request.
             None if last_version.is_some() || was_unresponsive => {
                 self.send_control(node, &Signal::RequestSnapshot);
@@ -446,7 +471,8 @@ impl SubjectRouter {
     /// there. With authentication on, it also tracks who owns a reply inbox.
     fn add_remote_interest(&self, table: &mut RoutingTable, node: i32, interest: Arc<Interest>) {
         let id = interest.id;
-        let member = Subscriber::Remote(node, interest.clone());
+        let member = Subscriber::Remote(node, interest.clone(), Turns::default());
+        table.count_group_member(&interest, InterestChange::Added);
         table.subject_tree.insert(
             &interest.filter,
             interest.queue.as_deref(),
@@ -480,6 +506,7 @@ impl SubjectRouter {
             table
                 .inbox_owners
                 .track_interest(&interest, InterestChange::Removed);
+            table.count_group_member(&interest, InterestChange::Removed);
         }
     }
 }

@@ -28,6 +28,10 @@ impl SubjectRouter {
                     .await
                     .is_some(),
             ),
+            NodeRequest::AwaitFeeds(filter) => {
+                self.wait_for_feed_positions(&filter).await;
+                NodeResponse::Confirmed(true)
+            }
             NodeRequest::ServiceStats => {
                 let stats = self.service_stats();
                 let counters = self.service_counters.lock();

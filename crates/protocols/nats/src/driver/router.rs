@@ -16,6 +16,7 @@ use broker::budget::Budget;
 use broker::security::SecurityGuard;
 use broker::{Node, NodeId};
 use env::clock::{sleep, timeout};
+use futures_util::future::join;
 use gateway::InternalClient;
 use gateway::limits::UNAVAILABLE_TIME_MAX;
 use parking_lot::{Mutex, RwLock};
@@ -180,7 +181,7 @@ impl SubjectRouter {
             };
 
             let period_start = self.node().env.clock.monotonic();
-            timeout(BEAT_PERIOD, watch_metadata).await;
+            timeout(BEAT_PERIOD, join(watch_metadata, self.watch_links())).await;
             // After a freeze or a lost network, the responses to running timer ticks may be lost.
             // End those ticks, because the other nodes rely on these timers again.
             if self.node().is_cut_off_from_quorum()
@@ -243,9 +244,11 @@ impl SubjectRouter {
                 .retain(|pattern, _| table.services.get(pattern).is_some());
             self.reconcile_timers(&mut table);
             SubjectRouter::recount_feed_demand(&mut table);
+            table.recount_group_members();
         }
 
         self.reconcile_feeds(&mut table);
+        self.reconcile_group_feeds(&mut table);
         // Actor shards must not be called under the table's lock.
         drop(table);
         if !lost_nodes.is_empty() {

@@ -56,9 +56,20 @@ enum ForwardLeg {
     Second,
 }
 
+/// Which members of a queue group take turns.
+#[derive(Clone, Copy)]
+enum MemberScope {
+    AllNodes,
+    /// Another node has found that it is this node's turn.
+    ThisNode,
+}
+
 /// Which members of a queue group can get a message.
 #[derive(Clone, Copy)]
-struct Eligibility {
+struct Eligibility<'a> {
+    /// It says which nodes are reachable.
+    table: &'a RoutingTable,
+    scope: MemberScope,
     /// The connection of a publisher that wants no echo.
     excluded: Option<u64>,
     kind: DeliveryKind,
@@ -107,7 +118,7 @@ impl SubjectRouter {
         let (filter, queue) = match member {
             Subscriber::Local(subscription) if subscription.is_exhausted() => return false,
             Subscriber::Local(subscription) => (&subscription.filter, &subscription.queue),
-            Subscriber::Remote(_, interest) => (&interest.filter, &interest.queue),
+            Subscriber::Remote(_, interest, _) => (&interest.filter, &interest.queue),
         };
         if kind == DeliveryKind::Call {
             let is_worker =
@@ -216,7 +227,12 @@ impl SubjectRouter {
             Audience::All(_) => DeliveryKind::Message,
             Audience::Workers => DeliveryKind::Call,
         };
-        let eligibility = Eligibility { excluded, kind };
+        let eligibility = Eligibility {
+            table,
+            scope: MemberScope::AllNodes,
+            excluded,
+            kind,
+        };
         for group in selection.queue_groups() {
             is_received |= self.deliver_to_group(
                 &selection,
@@ -252,6 +268,8 @@ impl SubjectRouter {
         }
 
         let eligibility = Eligibility {
+            table: &table,
+            scope: MemberScope::ThisNode,
             excluded: None,
             kind,
         };
@@ -307,8 +325,8 @@ impl SubjectRouter {
             .any(|subscription| self.deliver(subscription, &delivery, batch).is_some())
     }
 
-    /// Delivers a message to one eligible local member of a queue group, and returns true. Without
-    /// one, adds a node with such a member to the forwarding `targets`, and returns false.
+    /// Gives a message to the eligible member of a queue group whose turn it is. Returns true if
+    /// that member is local. Otherwise adds its node to the forwarding `targets`.
     ///
     /// A member is eligible if the ACLs allow it, and it is not the connection that `eligibility`
     /// excludes.
@@ -317,32 +335,56 @@ impl SubjectRouter {
         selection: &MatchedSubscriptions<'_, Subscriber>,
         group: &'a str,
         delivery: &Delivery<'_>,
-        eligibility: Eligibility,
+        eligibility: Eligibility<'_>,
         targets: &mut ForwardTargets<'a>,
         batch: &mut DeliveryBatch,
     ) -> bool {
-        let Eligibility { excluded, kind } = eligibility;
-        // A random start spreads the messages over the members.
-        let start_index = self.random_start_index();
-        let is_eligible = |member: &&Subscriber| {
+        let Eligibility {
+            table,
+            scope,
+            excluded,
+            kind,
+        } = eligibility;
+        let is_eligible = |member: &Subscriber| {
             self.is_eligible_member(member, delivery.message.subject, "", kind)
         };
+        let node = match scope {
+            MemberScope::AllNodes => None,
+            MemberScope::ThisNode => Some(self.node_id),
+        };
 
-        let local = selection
-            .members(Some(group), Some(self.node_id), start_index)
-            .filter(is_eligible);
-        for subscription in local.filter_map(Subscriber::as_local) {
-            if Some(subscription.client.id) != excluded
-                && self.deliver(subscription, delivery, batch).is_some()
-            {
-                return true;
+        if let Some(first) = selection.members(Some(group), node, 0).next() {
+            let turns = match scope {
+                MemberScope::AllNodes => &first.turns().of_all_members,
+                MemberScope::ThisNode => &first.turns().of_local_members,
+            };
+            for member in selection.members(Some(group), node, turns.fetch_add(1, Relaxed)) {
+                match member {
+                    _ if !is_eligible(member) => {}
+                    Subscriber::Local(subscription) => {
+                        if Some(subscription.client.id) != excluded
+                            && self.deliver(subscription, delivery, batch).is_some()
+                        {
+                            return true;
+                        }
+                    }
+                    Subscriber::Remote(node, ..) if table.is_reachable(*node) => {
+                        target_for_node(targets, *node).groups.push(group);
+                        return false;
+                    }
+                    Subscriber::Remote(..) => {}
+                }
+                // This member loses its turn, or the one after it would get two.
+                turns.fetch_add(1, Relaxed);
             }
         }
 
-        let mut all_members = selection
-            .members(Some(group), None, start_index)
-            .filter(is_eligible);
-        if let Some(node) = all_members.find_map(Subscriber::remote_node) {
+        // The members here have left, or all are on unreachable nodes, which may be back by now.
+        let other_nodes = selection
+            .members(Some(group), None, self.random_start_index())
+            .filter(|member| is_eligible(member))
+            .filter_map(Subscriber::remote_node);
+        if let Some(node) = other_nodes.min_by_key(|node| !table.is_reachable(*node)) {
             target_for_node(targets, node).groups.push(group);
         }
         false

@@ -7,8 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use actors::{Call, ServiceStats};
+use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 use subjects::Message;
+
+use super::group_progress::PartitionProgress;
 
 /// Whether an interest is added or removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,6 +88,8 @@ pub(crate) enum Signal<'a> {
     Disconnected(u64),
     Request(u64, NodeRequest),
     Response(u64, NodeResponse),
+    /// How far the queue groups have got in a partition that the sender leads.
+    GroupProgress(PartitionId, PartitionProgress),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,6 +103,8 @@ pub(crate) enum NodeRequest {
     LiveActors(String, usize),
     /// Deletes what a service has stored in this partition.
     Purge(String, i32),
+    /// Waits until the receiver follows the stored events that overlap this filter.
+    AwaitFeeds(String),
 }
 
 /// A node's response to a [`NodeRequest`].

@@ -5,7 +5,7 @@
 //! - the router has every local subscription, and every interest of another node;
 //! - `local_interests` has one interest for each local member of a group, and one for each filter
 //!   in `ungrouped_filters`, except for a timed subject that none of its subscribers may read;
-//! - `inbox_owners` and `feed_demand` count interests.
+//! - `inbox_owners`, `feed_demand` and `group_feeds` count interests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -14,10 +14,12 @@ use gateway::PartitionId;
 use parking_lot::Mutex;
 use subjects::service::{Mode, Services};
 use subjects::{OwnedMessage, Peer, Router};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use uuid::Uuid;
 
-use super::clients::{ClientState, Subscription};
+use super::clients::{ClientState, Subscription, Turns};
+use super::group_progress::PartitionProgress;
 use super::inboxes::InboxOwners;
 use super::signal::{Identity, Interest};
 
@@ -46,17 +48,19 @@ pub(crate) struct RoutingTable {
     pub timers: HashMap<Arc<str>, WithTask<PushTimer>>,
     /// How many timers each principal has started.
     pub timer_counts: HashMap<Arc<str>, usize>,
-    /// The patterns of stored events, each with the number of local interests in it.
+    /// The patterns of stored events, each with the number of local interests in it that are in no
+    /// queue group.
     pub feed_demand: HashMap<Arc<str>, usize>,
     /// The patterns and topics that were followed when the feeds last changed.
     pub followed_topics: HashSet<(Arc<str>, Arc<str>)>,
     pub feeds: HashMap<PartitionId, WithTask<PartitionFeed>>,
+    pub group_feeds: GroupFeeds,
 }
 
 /// A subscription of this node, or an interest of another.
 pub(crate) enum Subscriber {
     Local(Arc<Subscription>),
-    Remote(i32, Arc<Interest>),
+    Remote(i32, Arc<Interest>, Turns),
 }
 
 /// What this node knows of another one.
@@ -70,6 +74,8 @@ pub(crate) struct RemoteNode {
     /// The node has not confirmed a flush in time. Later flushes do not wait for it until it is
     /// heard again.
     pub is_unresponsive: bool,
+    /// The link to the node has failed. Queue groups pass its members over until it is heard again.
+    pub is_unreachable: bool,
 }
 
 /// A timer or a feed with its task. Dropping this aborts the task.
@@ -87,12 +93,18 @@ pub(crate) struct PushTimer {
     pub last_value: Mutex<Option<OwnedMessage>>,
 }
 
-/// Follows one partition of stored events.
-pub(crate) struct PartitionFeed {
-    pub partition: PartitionId,
+/// A partition of stored events.
+#[derive(PartialEq, Eq)]
+pub(crate) struct StoredPartition {
+    pub id: PartitionId,
     /// The pattern of its service, and the topic of that.
     pub pattern: Arc<str>,
     pub topic: Arc<str>,
+}
+
+/// Follows one partition of stored events.
+pub(crate) struct PartitionFeed {
+    pub source: StoredPartition,
     /// Taken after the table's lock.
     pub progress: Mutex<FeedProgress>,
 }
@@ -108,6 +120,34 @@ pub(crate) struct FeedProgress {
     pub lagging: HashMap<u64, Option<i64>>,
 }
 
+/// The queue groups on stored events, in the whole cluster.
+#[derive(Default)]
+pub(crate) struct GroupFeeds {
+    /// For each pattern of stored events, the number of members in each group.
+    pub member_counts: HashMap<Arc<str>, HashMap<Arc<str>, usize>>,
+    /// Whether a group has begun or ended since the feeds last changed.
+    pub have_groups_changed: bool,
+    /// The patterns and topics that had groups when the feeds last changed.
+    pub followed_topics: HashSet<(Arc<str>, Arc<str>)>,
+    pub feeds: HashMap<PartitionId, DispatchedFeed>,
+}
+
+/// A feed, whose task runs only at the partition's leader.
+pub(crate) struct DispatchedFeed {
+    pub feed: WithTask<GroupFeed>,
+    /// The leader epoch of the task. `None` if this node does not lead the partition.
+    pub led_epoch: Option<i32>,
+}
+
+/// This node's copy of the groups' progress in one partition.
+pub(crate) struct GroupFeed {
+    pub source: StoredPartition,
+    /// Taken after the table's lock. It has an entry for each group with a member.
+    pub progress: Mutex<PartitionProgress>,
+    /// Wakes the dispatcher, which has to start a new group.
+    pub group_added: Notify,
+}
+
 impl<T> Drop for WithTask<T> {
     fn drop(&mut self) {
         if let Some(task) = &self.task {
@@ -117,10 +157,25 @@ impl<T> Drop for WithTask<T> {
 }
 
 impl Subscriber {
+    /// The id of the subscription or interest at its node. A group's member has one id for both.
+    pub(crate) fn id(&self) -> u64 {
+        match self {
+            Subscriber::Local(subscription) => subscription.id,
+            Subscriber::Remote(_, interest, _) => interest.id,
+        }
+    }
+
+    pub(crate) fn turns(&self) -> &Turns {
+        match self {
+            Subscriber::Local(subscription) => &subscription.turns,
+            Subscriber::Remote(.., turns) => turns,
+        }
+    }
+
     pub(crate) fn identity(&self) -> &Identity {
         match self {
             Subscriber::Local(subscription) => &subscription.client.identity,
-            Subscriber::Remote(_, interest) => &interest.identity,
+            Subscriber::Remote(_, interest, _) => &interest.identity,
         }
     }
 
@@ -131,7 +186,7 @@ impl Subscriber {
                 node: local_node,
                 id: subscription.client.id,
             },
-            Subscriber::Remote(node, interest) => Peer {
+            Subscriber::Remote(node, interest, _) => Peer {
                 node: *node,
                 id: interest.client,
             },
@@ -148,7 +203,7 @@ impl Subscriber {
 
     /// The node, if it is another one.
     pub(crate) fn remote_node(&self) -> Option<i32> {
-        if let Subscriber::Remote(node, _) = self {
+        if let Subscriber::Remote(node, ..) = self {
             Some(*node)
         } else {
             None
@@ -157,6 +212,19 @@ impl Subscriber {
 }
 
 impl RoutingTable {
+    /// Whether messages get to a node, which may be this one.
+    pub(crate) fn is_reachable(&self, node: i32) -> bool {
+        self.remote_nodes
+            .get(&node)
+            .is_none_or(|remote_node| !remote_node.is_unreachable)
+    }
+
+    pub(crate) fn mark_unreachable(&mut self, node: i32) {
+        if let Some(remote_node) = self.remote_nodes.get_mut(&node) {
+            remote_node.is_unreachable = true;
+        }
+    }
+
     /// The subject patterns that overlap `filter`, of the services that store their messages in a
     /// topic.
     pub(crate) fn stored_patterns_overlapping<'a>(
