@@ -134,6 +134,20 @@ pub struct QueueState {
     pub done: i32,
     /// Records from `start` on. Those that no range names have not failed yet.
     pub ranges: Vec<StateRange>,
+    /// Where the dead records may have dead letters already. In a change, `None` changes nothing.
+    pub dead_letter_attempt: Option<DeadLetterAttempt>,
+}
+
+/// Where a queue's leader has begun to write dead letters. It is stored before the write, so the
+/// next leader finds those dead letters however many others have followed them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DeadLetterAttempt {
+    /// The id of the dead-letter topic.
+    pub topic: [u8; 16],
+    /// The number of its partition.
+    pub partition: i32,
+    /// The dead letters have at least this offset.
+    pub from: Offset,
 }
 
 impl QueueState {

@@ -100,20 +100,10 @@ impl Replicas {
                     return Err(ConditionalAppendError::Conflict(entry));
                 }
 
-                let mut builder = BatchBuilder::new(Codec::None);
                 let missing_records = records
                     .iter()
                     .filter(|record| missing_identities.contains(&identity(record)));
-                for (offset_delta, record) in (0..).zip(missing_records) {
-                    builder.push_record(
-                        record.timestamp(&batch.header),
-                        &Record {
-                            offset_delta,
-                            ..*record
-                        },
-                    );
-                }
-                builder.build().map_err(unreadable_error)
+                rebuild_batch(&batch, missing_records)
             })
         });
         match append_task
@@ -128,6 +118,61 @@ impl Replicas {
             Err(error) => Err(error),
         }
     }
+
+    /// Returns an uncompressed `batch` without the records whose `identity` the log has at
+    /// `offsets`. `None` if it has them all.
+    pub(crate) async fn remove_duplicates(
+        &self,
+        partition: Arc<Partition>,
+        batch: Bytes,
+        offsets: Range<Offset>,
+        identity: fn(&Record<'_>) -> Vec<u8>,
+    ) -> Result<Option<Bytes>, ConditionalAppendError> {
+        let search_task = self.cold_reads.run(move || {
+            let batch = Batch::parse(&batch).map_err(unreadable_error)?;
+            let records = batch
+                .records(batch.record_section())
+                .collect::<Result<Vec<_>, _>>();
+            let mut records = records.map_err(unreadable_error)?;
+            let mut missing_identities = BTreeSet::from_iter(records.iter().map(identity));
+
+            let log = partition.log().map_err(unreadable_error)?;
+            for_each_record(
+                &log,
+                offsets.start.max(log.log_start())..offsets.end,
+                |entry| {
+                    missing_identities.remove(&identity(&entry.record()));
+                },
+            )?;
+            records.retain(|record| missing_identities.contains(&identity(record)));
+            (!records.is_empty())
+                .then(|| rebuild_batch(&batch, records.iter()))
+                .transpose()
+        });
+        search_task
+            .await
+            .unwrap_or(Err(ConditionalAppendError::Rejected(
+                PartitionAppendError::NotLeader,
+            )))
+    }
+}
+
+/// Builds a batch with some `records` of `batch`.
+fn rebuild_batch<'a>(
+    batch: &Batch<'_>,
+    records: impl Iterator<Item = &'a Record<'a>>,
+) -> Result<Bytes, ConditionalAppendError> {
+    let mut builder = BatchBuilder::new(Codec::None);
+    for (offset_delta, record) in (0..).zip(records) {
+        builder.push_record(
+            record.timestamp(&batch.header),
+            &Record {
+                offset_delta,
+                ..*record
+            },
+        );
+    }
+    builder.build().map_err(unreadable_error)
 }
 
 /// Appends a batch that depends on the log's content, by optimistic concurrency. `build_batch`

@@ -60,8 +60,8 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// How many offsets before the end a writer searches for the dead letters that an earlier leader of
-/// their queue has written.
+/// How many offsets one request searches for the dead letters that an earlier attempt has written.
+/// A longer search takes several requests, so that none outlasts its deadline.
 const DUPLICATE_SEARCH_OFFSETS: i64 = 100_000;
 
 /// Where in a partition an earlier attempt may already have written some of the dead letters.
@@ -91,7 +91,8 @@ pub(crate) struct AppendDeadLetters {
     duplicate_search: DuplicateSearch,
 }
 
-link::request!(AppendDeadLetters, "letters.append", IdempotentWrite, Data => Result<(), String>);
+// The response is the request with which the search continues, if it has not reached the end.
+link::request!(AppendDeadLetters, "letters.append", IdempotentWrite, Data => Result<Option<AppendDeadLetters>, String>);
 
 /// When a missing dead-letter topic is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,22 +185,18 @@ impl Replicas {
         batch: Bytes,
         duplicate_search: DuplicateSearch,
     ) -> Result<(), DeadLetterError> {
-        let request = AppendDeadLetters {
+        let mut next_request = Some(AppendDeadLetters {
             topic: topic.id,
             partition,
             batch,
             duplicate_search,
-        };
+        });
         let timeout = self.node.config().share_write_timeout;
-        Ok(self
-            .node
-            .link()
-            .call(
-                self.dead_letter_leader(topic, partition)?,
-                &request,
-                timeout,
-            )
-            .await??)
+        while let Some(request) = next_request {
+            let leader = self.dead_letter_leader(topic, partition)?;
+            next_request = self.node.link().call(leader, &request, timeout).await??;
+        }
+        Ok(())
     }
 
     fn dead_letter_leader(
@@ -229,18 +226,34 @@ impl Replicas {
 
     /// Handles [`AppendDeadLetters`] on the partition's leader: appends the dead letters that an
     /// earlier attempt has not written, and waits until all in-sync replicas have the whole batch.
+    /// If the search is long, it does only the first part, and returns the request for the rest.
     pub(crate) async fn handle_append_dead_letters(
         self: Arc<Self>,
         request: AppendDeadLetters,
-    ) -> Result<(), String> {
+    ) -> Result<Option<AppendDeadLetters>, String> {
         let append_and_wait = async {
             let partition = self
                 .topic(TopicRef::Id(request.topic))?
                 .leader_partition(request.partition)?;
+            let high_watermark = partition.high_watermark();
             let search_from = match request.duplicate_search {
-                DuplicateSearch::Since(offset) => Offset(offset),
-                DuplicateSearch::Recent => partition.high_watermark() - DUPLICATE_SEARCH_OFFSETS,
+                DuplicateSearch::Since(offset) => Offset(offset).max(partition.local_start()),
+                DuplicateSearch::Recent => high_watermark - DUPLICATE_SEARCH_OFFSETS,
             };
+
+            // What this part finds is below the high watermark, so it needs no wait for replicas.
+            let part_end = search_from + DUPLICATE_SEARCH_OFFSETS;
+            if part_end < high_watermark {
+                let part = search_from..part_end;
+                let missing = self
+                    .remove_duplicates(partition, request.batch, part, dead_letter_identity)
+                    .await?;
+                return Ok(missing.map(|batch| AppendDeadLetters {
+                    batch,
+                    duplicate_search: DuplicateSearch::Since(part_end.0),
+                    ..request
+                }));
+            }
 
             let epoch = partition.leader_epoch();
             let append = self.append_missing(
@@ -250,7 +263,8 @@ impl Replicas {
                 dead_letter_identity,
             );
             let end = append.await?;
-            Ok::<_, DeadLetterError>(wait_for_acks(&partition, end, epoch).await?)
+            wait_for_acks(&partition, end, epoch).await?;
+            Ok::<_, DeadLetterError>(None)
         };
         append_and_wait.await.map_err(|error| error.to_string())
     }

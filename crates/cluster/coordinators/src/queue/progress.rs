@@ -61,6 +61,12 @@ impl ProgressRanges {
         })
     }
 
+    /// Whether a record waits for its dead letter.
+    pub(super) fn has_dead_records(&self) -> bool {
+        let mut states = self.ranges.values();
+        states.any(|(_, progress)| matches!(progress, RecordDeliveryState::Dead(_)))
+    }
+
     pub(super) fn ranges(&self) -> Vec<StateRange> {
         let range = |(&first, &(end, progress))| StateRange {
             offsets: first..end,

@@ -2,10 +2,11 @@
 //! version 0. The JSON resources of Kafka's `kafka-share-coordinator` jar define them.
 //!
 //! A state batch with a hold has a tagged field of our own, which Kafka skips: the token and the
-//! end, 64 bits each.
+//! end, 64 bits each. So has a record with a dead-letter attempt: the topic id, the partition with
+//! 32 bits, and the offset with 64.
 
-use records::delivery::{QueueId, QueueState, StateRange};
-use records::{LeaderEpoch, Timestamp};
+use records::delivery::{DeadLetterAttempt, QueueId, QueueState, StateRange};
+use records::{LeaderEpoch, Offset, Timestamp};
 
 use crate::effects::record::CoordinatorRecord;
 use crate::schema::cursor::{MalformedRecord, Reader, put_string, put_varint};
@@ -17,6 +18,7 @@ pub(super) const SNAPSHOT_BYTES: usize = 80;
 pub(super) const RANGE_BYTES: usize = 20;
 
 const HOLD_TAG: u8 = 100;
+const DEAD_LETTER_ATTEMPT_TAG: u8 = 101;
 
 /// The type of a record, with the number that its key begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,9 +105,16 @@ impl StateRecordValue {
             }
         }
 
-        // One tagged field, with the tag 0 and four bytes.
-        out.extend([1, 0, 4]);
+        // The number of tagged fields. The first has the tag 0 and four bytes.
+        out.push(1 + u8::from(state.dead_letter_attempt.is_some()));
+        out.extend([0, 4]);
         out.extend(state.done.to_be_bytes());
+        if let Some(attempt) = state.dead_letter_attempt {
+            out.extend([DEAD_LETTER_ATTEMPT_TAG, 28]);
+            out.extend(attempt.topic);
+            out.extend(attempt.partition.to_be_bytes());
+            out.extend(attempt.from.0.to_be_bytes());
+        }
         CoordinatorRecord {
             key: encode_key(kind, group, state.id),
             value: Some(out),
@@ -166,7 +175,17 @@ impl StateRecordValue {
         }
 
         // The number of done records follows from the ranges.
-        reader.tagged_fields(|_, _| Ok(()))?;
+        reader.tagged_fields(|tag, bytes| {
+            if tag == u32::from(DEAD_LETTER_ATTEMPT_TAG) {
+                let mut attempt = Reader::new(bytes);
+                state.dead_letter_attempt = Some(DeadLetterAttempt {
+                    topic: attempt.uuid()?,
+                    partition: attempt.i32()?,
+                    from: Offset(attempt.i64()?),
+                });
+            }
+            Ok(())
+        })?;
         Ok(StateRecordValue {
             snapshot_epoch,
             write_timestamp,

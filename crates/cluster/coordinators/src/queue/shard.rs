@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use access::{Resource, share};
 use records::delivery::{
-    QueueId, QueueState, RecordDeliveryState, StateError, StateOperation, StateOutcome, StateRange,
+    DeadLetterAttempt, QueueId, QueueState, RecordDeliveryState, StateError, StateOperation,
+    StateOutcome, StateRange,
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
@@ -80,6 +81,8 @@ struct StoredQueue {
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
     progress: ProgressRanges,
+    /// It ends with the last dead record.
+    dead_letter_attempt: Option<DeadLetterAttempt>,
 }
 
 impl ShareStateShard {
@@ -333,6 +336,7 @@ impl ShareStateShard {
             state_epoch,
             leader_epoch,
             progress: ProgressRanges::default(),
+            dead_letter_attempt: None,
             ..*current
         };
         stored.progress.merge(requested.start, &[]);
@@ -397,6 +401,9 @@ impl ShareStateShard {
         if !requested.ranges.is_empty()
             || requested.start > stored.progress.start()
             || requested.leader_epoch > stored.leader_epoch
+            || requested
+                .dead_letter_attempt
+                .is_some_and(|attempt| Some(attempt) != stored.dead_letter_attempt)
         {
             self.checkpoint_bytes -= stored.snapshot_size(key);
             stored.apply_change(requested);
@@ -570,6 +577,10 @@ impl StoredQueue {
     fn apply_change(&mut self, change: &QueueState) {
         self.leader_epoch = self.leader_epoch.max(change.leader_epoch);
         self.progress.merge(change.start, &change.ranges);
+        self.dead_letter_attempt = change
+            .dead_letter_attempt
+            .or(self.dead_letter_attempt)
+            .filter(|_| self.progress.has_dead_records());
     }
 
     /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an
@@ -617,6 +628,7 @@ impl StoredQueue {
             start: self.progress.start(),
             done,
             ranges,
+            dead_letter_attempt: self.dead_letter_attempt,
         }
     }
 

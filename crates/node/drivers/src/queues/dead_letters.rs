@@ -2,7 +2,8 @@
 //!
 //! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and
 //! only then is it done. After a failure at any step, this leader or the next one tries again. The
-//! dead-letter topic's leader leaves out duplicates.
+//! queue's stored state says where the first attempt began, and the dead-letter topic's leader
+//! leaves out the dead letters that it has from there on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use coordinators::queue::{DeadLetterBatch, DeadRange};
 use log::{DiskWait, FirstBatch};
-use records::Timestamp;
+use records::delivery::DeadLetterAttempt;
+use records::{Offset, Timestamp};
 use replication::Partition;
 
 use super::common::ConsumerStyle;
 use super::group::{Backoff, QueueGroup};
-use super::leader_queue::LeaderQueue;
+use super::leader_queue::{LeaderQueue, PossibleDeadLetters};
 use super::table::Queues;
 use replicas::error::PartitionReadError;
 use replicas::read::{
@@ -142,18 +144,21 @@ impl QueueGroup {
                 .replicas
                 .dead_letter_end_offset(&topic, partition)
                 .await?;
-            // If this attempt fails with an unknown outcome, the next looks for its duplicates from
-            // this end offset on.
-            target = Some((topic, partition, DuplicateSearch::Since(end)));
+            let attempt = queue.begin_dead_letter_attempt(DeadLetterAttempt {
+                topic: topic.id.0.into_bytes(),
+                partition,
+                from: Offset(end),
+            });
+            target = Some((topic, attempt));
         }
-        // Forces a write of the queue's state, which proves that this broker is still its leader.
-        // That comes after the end offset was found, so the dead letters of a later leader follow
-        // that offset.
+        // Forces a write of the queue's state, which stores the attempt, and proves that this
+        // broker is still its leader. That comes after the end offset was found, so the dead
+        // letters of a later leader follow that offset.
         if !queue.await_stored(queue.force_write()).await {
             return Ok(());
         }
 
-        if let Some((topic, partition, since_current_end)) = target {
+        if let Some((topic, attempt)) = target {
             let name = &topic.name;
             let source = queue.partition.clone();
             let config = topic.config();
@@ -186,13 +191,14 @@ impl QueueGroup {
             let (batch, covered_ranges) = building.await?;
             dead_ranges = covered_ranges;
 
-            let earlier = *queue
-                .possible_dead_letters
-                .lock()
-                .get_or_insert(since_current_end);
+            if let Some(possible) = &mut *queue.possible_dead_letters.lock() {
+                let ends = dead_ranges.iter().map(|range| range.offsets.end);
+                possible.source_end = ends.fold(possible.source_end, Offset::max);
+            }
+            let duplicates = DuplicateSearch::Since(attempt.from.0);
             driver
                 .replicas
-                .write_dead_letters(&topic, partition, batch, earlier)
+                .write_dead_letters(&topic, attempt.partition, batch, duplicates)
                 .await?;
         }
 
@@ -202,17 +208,31 @@ impl QueueGroup {
                 for range in &dead_ranges {
                     machine.mark_dead_lettered(&range.offsets);
                 }
-                // After a successful write, the next one need not look for duplicates. The
-                // exception is records that already waited when this leader took over. An earlier
-                // leader may have written any of those, so keep looking until none is left.
-                let is_drained = machine.dead_ranges().next().is_none();
-                queue
-                    .possible_dead_letters
-                    .lock()
-                    .take_if(|earlier| is_drained || matches!(earlier, DuplicateSearch::Since(_)));
+                // The search for duplicates goes on until all records that may have one are done.
+                let first_dead = machine
+                    .dead_ranges()
+                    .next()
+                    .map(|range| range.offsets.start);
+                queue.possible_dead_letters.lock().take_if(|possible| {
+                    first_dead.is_none_or(|offset| offset >= possible.source_end)
+                });
             },
         );
         Ok(())
+    }
+}
+
+impl LeaderQueue {
+    /// Returns where to write dead letters and to look for duplicates. That is `new`, unless an
+    /// earlier attempt on the same topic has an unknown outcome.
+    fn begin_dead_letter_attempt(&self, new: DeadLetterAttempt) -> DeadLetterAttempt {
+        let mut possible = self.possible_dead_letters.lock();
+        possible.take_if(|earlier| earlier.attempt.topic != new.topic);
+        let first = PossibleDeadLetters {
+            attempt: new,
+            source_end: Offset::ZERO,
+        };
+        possible.get_or_insert(first).attempt
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use coordinators::queue::{FetchBudget, QueueConfig, SharePartition, keyed};
 use parking_lot::Mutex;
-use records::delivery::{QueueId, QueueState};
+use records::delivery::{DeadLetterAttempt, QueueId, QueueState};
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
@@ -29,6 +29,14 @@ pub(super) struct GroupSignals {
     pub(super) store_now: Notify,
     pub(super) timers: Notify,
     pub(super) dead_letters: Notify,
+}
+
+/// Dead letters that a write with an unknown outcome may have stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PossibleDeadLetters {
+    pub(super) attempt: DeadLetterAttempt,
+    /// Their records are below this offset of the queue's partition.
+    pub(super) source_end: Offset,
 }
 
 /// Counts the records that a queue has lost without delivering them, until its group's task reports
@@ -66,7 +74,7 @@ pub(super) struct LeaderQueue {
     pub(super) drop_counts: Mutex<DropCounts>,
     /// Set while an attempt with an unknown outcome may have written some of the dead letters.
     /// Locked after `state`.
-    pub(super) possible_dead_letters: Mutex<Option<replicas::DuplicateSearch>>,
+    pub(super) possible_dead_letters: Mutex<Option<PossibleDeadLetters>>,
     state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored_version: watch::Sender<Option<u64>>,
@@ -131,17 +139,20 @@ impl LeaderQueue {
 
     /// Installs the loaded state of the queue (share partition), and wakes the loops of its group's
     /// task. The first write stores the start offset, and nothing is delivered before that.
-    pub(super) fn finish_loading(&self, mut machine: SharePartition, state_epoch: i32) {
+    pub(super) fn finish_loading(&self, mut machine: SharePartition, stored: &QueueState) {
         machine.force_write();
         // The previous leader may have written dead letters for the records that still wait for
         // one.
-        *self.possible_dead_letters.lock() = machine
-            .dead_ranges()
-            .next()
-            .map(|_| replicas::DuplicateSearch::Recent);
+        *self.possible_dead_letters.lock() =
+            stored
+                .dead_letter_attempt
+                .map(|attempt| PossibleDeadLetters {
+                    attempt,
+                    source_end: machine.end_offset(),
+                });
         let mut state = self.state.lock();
         state.machine = Some(machine);
-        state.state_epoch = state_epoch;
+        state.state_epoch = stored.state_epoch;
         self.signals.store.notify_one();
         self.signals.timers.notify_one();
         self.signals.dead_letters.notify_one();
@@ -312,6 +323,10 @@ impl LeaderQueue {
             // The coordinator counts the done records itself.
             done: 0,
             ranges,
+            dead_letter_attempt: self
+                .possible_dead_letters
+                .lock()
+                .map(|possible| possible.attempt),
         };
         Some((changes, machine.version()))
     }

@@ -202,7 +202,7 @@ impl QueueGroup {
         let config = driver.queue_config(&self.id, self.consumer_style());
         let machine = SharePartition::restore(start, &state.ranges, now, &config);
         if machine.end_offset() <= valid_end.min(log_end) {
-            queue.finish_loading(machine, state.state_epoch);
+            queue.finish_loading(machine, &state);
             return Ok(());
         }
 

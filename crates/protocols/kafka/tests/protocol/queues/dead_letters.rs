@@ -1,7 +1,7 @@
 //! Dead-letter topics (KIP-1191).
 
 use super::delete_before;
-use super::member::{ACCEPT, Bench, REJECT, RELEASE};
+use super::member::{ACCEPT, Bench, REJECT, RELEASE, eventually};
 use crate::node::{FETCH_BY_NAME, fetch_request};
 
 const TOPIC: (&str, &str) = ("errors.deadletterqueue.topic.name", "dlq.t");
@@ -104,4 +104,46 @@ async fn dead_records_wait_for_their_topic_across_a_crash_and_block_nobody() {
         letters(&mut bench).await,
         expected.map(|it| format!("{it} g 1 Offset rejected by client. t"))
     );
+}
+
+#[tokio::test]
+async fn a_crash_at_any_step_leaves_one_letter_however_many_records_follow_it() {
+    let mut has_crashed_before_done = false;
+    for step in 1.. {
+        let mut bench = Bench::new(&[TOPIC, COPY]).await;
+        bench.client.create_with("dlq.t", 1, &[ENABLE]).await;
+        bench.produce(&[&["poison"]]).await;
+        let mut member = bench.member("one").await;
+        member.acquire(1).await;
+
+        let disk = bench.node.sim.disk.clone();
+        disk.stop_at(step);
+        let rejecting = async {
+            member.settle(0, 0, &[REJECT]).await;
+            bench.reaches(1).await;
+        };
+        tokio::select! {
+            biased;
+            () = eventually("the machine stops", async || disk.stopped()) => {}
+            () = rejecting => break,
+        }
+
+        let mut bench = bench.crash().await;
+        let is_written = bench.client.produce("dlq.t", 0, &["other"]).await == 1;
+        if !is_written || bench.summary().await == (1, 0) {
+            continue;
+        }
+        has_crashed_before_done = true;
+        let mut last_offset = 0;
+        for _ in 0..5 {
+            bench.client.produce("dlq.t", 0, &["other"; 25_000]).await;
+            last_offset = bench.client.produce("dlq.t", 0, &["other"]).await;
+        }
+
+        bench.member("two").await.gets_nothing().await;
+        bench.reaches(1).await;
+        let next_offset = bench.client.produce("dlq.t", 0, &["other"]).await;
+        assert_eq!(next_offset, last_offset + 1, "step {step}");
+    }
+    assert!(has_crashed_before_done);
 }
