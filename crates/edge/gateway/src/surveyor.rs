@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::peers::KafkaClientPool;
 use crate::remote::InternalClient;
+use crate::stored::PartitionId;
 
 /// Up to this many replicas and committed offsets, collecting the stats takes about a millisecond.
 const SMALL_CLUSTER_SIZE: usize = 2000;
@@ -204,16 +205,23 @@ async fn run_collector(collector: Arc<StatsCollector>) {
     }
 }
 
+/// The settled dead letters, and the log that they were read from.
+struct SettledTally {
+    ledger_partition: PartitionId,
+    /// The ledger's leader epoch at the first read.
+    ledger_epoch: i32,
+    cache: LedgerCache,
+}
+
 /// Refreshes the cluster stats: merges the reports of all live nodes, counts the unsettled dead
 /// letters, and publishes the result.
 ///
-/// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes,
-/// with the id of the topic it was read from.
+/// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes.
 async fn refresh_stats(
     collector: &Arc<StatsCollector>,
     now: Duration,
     previous: Arc<Survey>,
-    ledger: &mut Option<(TopicId, LedgerCache)>,
+    ledger: &mut Option<SettledTally>,
 ) {
     let image = collector.broker.image();
     let live_nodes: Vec<_> = image
@@ -239,8 +247,13 @@ async fn refresh_stats(
     )
     .await;
 
+    if let Some(tally) = ledger {
+        let advancing = advance_tally_epochs(&collector.internal_client, &mut tally.cache);
+        timeout(REPORT_TIMEOUT, Box::pin(advancing)).await;
+    }
+
     let empty_tally = LedgerCache::default();
-    let tally = ledger.as_ref().map_or(&empty_tally, |(_, tally)| tally);
+    let tally = ledger.as_ref().map_or(&empty_tally, |tally| &tally.cache);
     let queues = match collector.dead_letter_queue_lookup.get() {
         Some(consumed) => consumed(&stats).await,
         None => Vec::new(),
@@ -280,22 +293,34 @@ async fn refresh_stats(
 }
 
 /// Updates the cached tally of settled (redriven or discarded) dead letters. It reads the new
-/// records of the ledger, a topic with one partition that lists them. `ledger` has the tally, with
-/// the id of the topic that it was read from.
+/// records of the ledger, a topic with one partition that lists them.
 ///
 /// Returns `None` if there is nothing to read, or the read fails. Dead letters that the tally lacks
 /// count as unsettled for now.
 async fn update_settled_tally(
     collector: &StatsCollector,
     stats: &Survey,
-    ledger: &mut Option<(TopicId, LedgerCache)>,
+    ledger: &mut Option<SettledTally>,
 ) -> Option<()> {
-    let ledger_topic_id = stats.image.topic(LEDGER_TOPIC).map(|topic| topic.id);
-    // Discard the tally if the ledger topic was deleted or recreated.
-    ledger.take_if(|(cached_id, _)| Some(*cached_id) != ledger_topic_id);
-    let (ledger_topic_id, tally) = ledger.get_or_insert((ledger_topic_id?, LedgerCache::default()));
+    let client = &collector.internal_client;
+    let ledger_topic = stats.image.topic(LEDGER_TOPIC);
+    let ledger_partition = ledger_topic.map(|topic| PartitionId::of(topic, 0));
+    // Discard the tally if the ledger topic was deleted or recreated, or may have lost entries.
+    ledger.take_if(|tally| {
+        Some(tally.ledger_partition) != ledger_partition
+            || client
+                .latest_valid_epoch(tally.ledger_partition, tally.ledger_epoch)
+                .is_none()
+    });
+
+    let ledger_partition = ledger_partition?;
+    let SettledTally { cache: tally, .. } = ledger.get_or_insert_with(|| SettledTally {
+        ledger_partition,
+        ledger_epoch: client.leader_epoch(ledger_partition),
+        cache: LedgerCache::default(),
+    });
     let retained = stats
-        .topic(*ledger_topic_id)
+        .topic(ledger_partition.topic_id())
         .partition_offsets(0)
         .filter(|offsets| tally.is_behind(Offset(offsets.end)))?;
     let cluster = collector.kafka_clients.connect_to_cluster().await.ok()?;
@@ -303,6 +328,36 @@ async fn update_settled_tally(
         .catch_up(&cluster, Offset(retained.start)..Offset(retained.end))
         .await
         .ok()
+}
+
+/// Moves the tally's entries to the current leader epoch of their partition. Drops those for
+/// offsets that a recovery has given to other dead letters.
+async fn advance_tally_epochs(client: &InternalClient, tally: &mut LedgerCache) {
+    let mut truncated = Vec::new();
+    for earlier in tally.epochs() {
+        let Ok(topic_id) = uuid::Uuid::parse_str(&earlier.topic_id) else {
+            continue;
+        };
+        let partition = PartitionId {
+            topic: topic_id.into_bytes(),
+            number: earlier.partition,
+        };
+        let epoch = earlier
+            .epoch
+            .unwrap_or_else(|| client.leader_epoch(partition));
+        match client.latest_valid_epoch(partition, epoch) {
+            Some(current) if Some(current) == earlier.epoch => {}
+            Some(current) => tally.advance_epoch(earlier, current, i64::MAX),
+            None => truncated.push((earlier, partition, epoch)),
+        }
+    }
+
+    // These come last, because each needs a leader that responds.
+    for (earlier, partition, epoch) in truncated {
+        if let Ok(boundary) = client.end_offset_for_epoch(partition, epoch).await {
+            tally.advance_epoch(earlier, boundary.epoch, boundary.end_offset);
+        }
+    }
 }
 
 /// Gets the stats of one node. `None` if it does not respond in time.

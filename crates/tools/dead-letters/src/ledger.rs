@@ -42,6 +42,13 @@ impl OffsetRanges {
         self.0.insert((partition, first), end);
     }
 
+    /// Adds the offsets of `other` that are below `limit`.
+    pub fn add_below(&mut self, other: &OffsetRanges, limit: i64) {
+        for (&(partition, first), end) in other.0.iter().filter(|((_, first), _)| *first < limit) {
+            self.add(partition, first, limit.min(*end));
+        }
+    }
+
     pub fn contains(&self, partition: i32, offset: i64) -> bool {
         self.last_range_at_or_before(partition, offset)
             .is_some_and(|(_, end)| offset < end)
@@ -80,6 +87,17 @@ pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
         words.next()?.parse().ok()?,
         words.next()?.parse().ok()?,
     ))
+}
+
+/// The leader epoch in which the offsets of a ledger entry are valid. `None` if it names none.
+pub(crate) fn parse_leader_epoch(headers: &[RecordHeader]) -> Option<i32> {
+    let header = headers
+        .iter()
+        .find(|header| header.name == LEADER_EPOCH_HEADER)?;
+    std::str::from_utf8(header.value.as_deref()?)
+        .ok()?
+        .parse()
+        .ok()
 }
 
 /// Which dead letters of one topic are settled (redriven or discarded), as read from the compacted
@@ -138,16 +156,7 @@ impl Ledger {
                     .obsolete_keys
                     .insert(Bytes::copy_from_slice(&key), record.value.is_some());
             } else if record.value.is_some() {
-                let epoch_header = record
-                    .headers
-                    .iter()
-                    .find(|header| header.name == LEADER_EPOCH_HEADER);
-                let epoch = epoch_header.and_then(|header| {
-                    std::str::from_utf8(header.value.as_deref()?)
-                        .ok()?
-                        .parse()
-                        .ok()
-                });
+                let epoch = parse_leader_epoch(&record.headers);
                 // After a log truncation, other dead letters reuse the offsets past the epoch's
                 // end.
                 let epoch_end = ledger

@@ -20,7 +20,7 @@ pub use dead_letter::{
 };
 pub use error::Error;
 pub use ledger::LEDGER_TOPIC;
-pub use ledger_cache::LedgerCache;
+pub use ledger_cache::{LedgerCache, PartitionEpoch};
 pub use rate_limiter::RateLimiter;
 pub use reader::PartitionRange;
 pub use settlement::{

@@ -82,6 +82,30 @@ fn letters_after_a_recovery_of_their_queue_are_open() {
 }
 
 #[test]
+fn letters_at_settled_offsets_count_as_open_after_a_recovery() {
+    let mut fleet = cluster(3, &[]);
+    let enabled = "--config errors.deadletterqueue.group.enable=true";
+    fleet.out(
+        1,
+        &format!("topic create t --partitions 1 --replication-factor 1 {enabled}"),
+    );
+    let until_open = |fleet: &Fleet, count| {
+        until(&format!("{count} letters are open"), || {
+            metric(fleet, &[1, 2, 3], r#"walser_dead_letters_open{topic="t"}"#) == count
+        });
+    };
+    write_letters(&fleet, 1, 0..5);
+    fleet.out(1, "dlq discard t");
+    write_letters(&fleet, 1, 5..6);
+    until_open(&fleet, 1);
+
+    let lost = leader(&fleet, 1, "t");
+    let node = lose(&mut fleet, lost);
+    write_letters(&fleet, node, 100..108);
+    until_open(&fleet, 8);
+}
+
+#[test]
 fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
