@@ -137,27 +137,29 @@ pub(crate) async fn list_groups(
     page.map(Json)
 }
 
-/// Fills in the lag, in messages, of each committed offset that has none. It stays unknown if the
-/// partition's leader does not respond.
-pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffsets) {
+/// Sets the lag of each committed offset in messages. It stays as it is if the partition's leader
+/// does not respond.
+pub(super) async fn count_lags_in_messages(call: &Call, offsets: &mut CommittedOffsets) {
     let mut positions = Vec::new();
-    let mut missing_lags = Vec::new();
+    let mut lags = Vec::new();
     for (topic_partition, (offset, lag)) in offsets {
-        if let (Some(offset), None) = (*offset, *lag) {
+        if let Some(offset) = *offset {
             positions.push((
                 topic_partition.topic.to_string(),
                 topic_partition.partition,
                 offset,
             ));
-            missing_lags.push(lag);
+            lags.push(lag);
         }
     }
 
-    for (lag, count) in missing_lags
+    for (lag, count) in lags
         .into_iter()
         .zip(insight::lags::count_messages(&call.agent, positions).await)
     {
-        *lag = count;
+        // A share group reports its unfinished offsets, which include transaction markers. The
+        // count includes the messages that it has finished. So the lower one is closer.
+        *lag = lag.iter().chain(&count).min().copied();
     }
 }
 
@@ -183,7 +185,7 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
         committed.entry(topic_partition.clone()).or_default();
     }
 
-    fill_missing_lags(&call, &mut committed).await;
+    count_lags_in_messages(&call, &mut committed).await;
     let offsets = committed
         .iter()
         .map(|(topic_partition, &(committed, lag))| {

@@ -75,7 +75,7 @@ pub(crate) async fn reset_offsets(
         Err(error) => return Err(error.into()),
     };
 
-    super::groups::fill_missing_lags(&call, &mut committed).await;
+    super::groups::count_lags_in_messages(&call, &mut committed).await;
     let mut changes = Vec::new();
     for (topic, partitions) in request.select_partitions(&call, &committed)? {
         changes.extend(
