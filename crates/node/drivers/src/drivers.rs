@@ -204,6 +204,14 @@ impl Observer for Drivers {
         }
     }
 
+    /// Counts what the topic's queues have not finished. A queue closes as soon as its partition
+    /// stops, and its stored progress may lack the last acknowledgements.
+    fn before_topic_deleted(&self, topic: &Topic) {
+        if self.coordinator_of(topic).is_none() {
+            self.queues.record_deleted_topic(topic);
+        }
+    }
+
     /// Handles the deletion of a topic. For an internal one, its coordinator resigns. For any
     /// other, its committed offsets are deleted, and its undelivered messages are reported as
     /// dropped.
@@ -213,7 +221,6 @@ impl Observer for Drivers {
         } else {
             self.groups
                 .forget_topic(&topic.name, topic.id.0.into_bytes());
-            self.queues.record_deleted_topic(topic);
             self.delays.report_deleted_topic(topic);
             self.drops.forget_topic(topic.id);
             self.claim_collector.forget_topic(topic.id);

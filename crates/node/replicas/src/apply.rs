@@ -228,6 +228,7 @@ impl MetadataApplier {
         let Some(topic) = self.replicas.topics.remove(topic_image.id) else {
             return;
         };
+        self.observer.before_topic_deleted(&topic);
         let partitions = topic.local_partitions();
         for partition in &partitions {
             partition.stop_replica();

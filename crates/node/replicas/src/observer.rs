@@ -13,6 +13,8 @@ use crate::topic_table::Topic;
 pub trait Observer: Send + Sync {
     /// Called when the partitions of a topic, their leaders or their settings may have changed.
     fn on_topic_changed(&self, topic: &Topic);
+    /// Called when a topic is about to be deleted. Its partitions still serve.
+    fn before_topic_deleted(&self, topic: &Topic);
     /// Called when a topic is deleted. Its partitions are already retired.
     fn on_topic_deleted(&self, topic: &Topic);
     /// The offset from which retention must not delete any record of the partition.

@@ -23,8 +23,8 @@ use crate::requests::{CountStoredBacklogs, NODE_TIMEOUT, PartitionOffsets};
 
 impl Queues {
     /// Remembers the offset ranges of a deleted topic and the backlog of its open queues (share
-    /// partitions), before its files go. A background task later reports the undelivered messages
-    /// as dropped.
+    /// partitions), before its partitions stop. A background task later reports the
+    /// undelivered messages as dropped.
     pub(crate) fn record_deleted_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
         let leader_partitions = topic
