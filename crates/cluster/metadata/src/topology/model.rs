@@ -1,10 +1,11 @@
 //! Names, exchanges, bindings and the declarations of queues, as the metadata stores them.
 
+use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::Regex;
-use fields::Table;
+use fields::{Table, TableBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
@@ -128,8 +129,8 @@ pub enum Target {
     Exchange(Arc<str>),
 }
 
-/// A binding.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// A binding. Two are the same if their arguments differ only in the widths of integers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Binding {
     /// Its exchange.
     pub source: Name,
@@ -137,9 +138,56 @@ pub struct Binding {
     pub key: Arc<str>,
     /// Where it leads.
     pub target: Target,
-    /// Its arguments, as an encoded AMQP table.
+    /// Its arguments, as an encoded AMQP table. See [`Binding::encode_arguments`].
     pub arguments: Arc<[u8]>,
 }
+
+impl Binding {
+    /// Encodes arguments in the order of their names, with the first value of each name. Integers
+    /// keep their width, because RabbitMQ's Java client finds a binding by comparing typed values.
+    #[must_use]
+    pub fn encode_arguments(arguments: Table<'_>) -> Arc<[u8]> {
+        let mut entries = Vec::from_iter(arguments);
+        entries.sort_by_key(|(name, _)| *name);
+        entries.dedup_by_key(|(name, _)| *name);
+
+        let mut table = TableBuilder::default();
+        for (name, value) in entries {
+            table.put(name, value);
+        }
+        table.table().encoded().into()
+    }
+}
+
+impl Ord for Binding {
+    fn cmp(&self, other: &Binding) -> Ordering {
+        let compare_arguments = || {
+            // Most comparisons that get here find the same binding, and need no allocation.
+            if self.arguments == other.arguments {
+                return Ordering::Equal;
+            }
+            let normalized = |binding: &Binding| parse_table(&binding.arguments).normalized();
+            normalized(self).cmp(&normalized(other))
+        };
+        (&self.source, &self.key, &self.target)
+            .cmp(&(&other.source, &other.key, &other.target))
+            .then_with(compare_arguments)
+    }
+}
+
+impl PartialOrd for Binding {
+    fn partial_cmp(&self, other: &Binding) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Binding {
+    fn eq(&self, other: &Binding) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Binding {}
 
 /// A standing instruction by which the broker passes messages on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

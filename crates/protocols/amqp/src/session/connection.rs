@@ -843,7 +843,7 @@ impl VhostConnection {
             source: self.qualified_name(source),
             key: key.into(),
             target,
-            arguments: arguments.normalized().into(),
+            arguments: Binding::encode_arguments(arguments),
         };
 
         match change {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+mod bindings;
 mod conditions;
 mod expiry;
 mod permissions;
