@@ -180,6 +180,15 @@ impl Error {
     pub fn is(&self, kind: Kind) -> bool {
         self.kind == kind
     }
+
+    /// Whether an append has certainly stored nothing, and a retry would fail too.
+    #[must_use]
+    pub fn is_permanent_rejection(&self) -> bool {
+        matches!(
+            self.kind,
+            Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict
+        )
+    }
 }
 
 /// Creates a retriable error of kind [`Kind::Unavailable`].
@@ -225,9 +234,7 @@ impl From<dead_letters::Error> for Error {
     fn from(error: dead_letters::Error) -> Error {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::FetchStalled { .. } | dead_letters::Error::DeliveryTimedOut => {
-                Kind::Unavailable.error(error)
-            }
+            dead_letters::Error::FetchStalled { .. } => Kind::Unavailable.error(error),
         }
     }
 }

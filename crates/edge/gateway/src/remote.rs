@@ -24,6 +24,7 @@ use crate::producer::Producer;
 use crate::request::{Position, Pull, PullResult, Request};
 use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
+use crate::transactions::Transactor;
 
 /// A client of the cluster with a node's permissions. It checks no ACL, so the code of a connection
 /// never gets it.
@@ -32,6 +33,8 @@ pub struct InternalClient {
     pub router: Arc<Router>,
     /// Appends batches exactly once.
     pub producer: Arc<Producer>,
+    /// Appends to several partitions in one transaction.
+    pub transactor: Transactor,
     /// Decides what users may do.
     pub guard: Arc<SecurityGuard>,
     /// The partitions of this node.
@@ -79,6 +82,7 @@ impl InternalClient {
     pub(crate) fn new(router: Arc<Router>, guard: Arc<SecurityGuard>) -> InternalClient {
         InternalClient {
             producer: Arc::new(Producer::new(router.clone())),
+            transactor: Transactor::new(router.clone()),
             guard,
             replicas: router.local.replicas.clone(),
             drivers: router.local.drivers.clone(),

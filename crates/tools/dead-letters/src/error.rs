@@ -6,11 +6,6 @@ use records::Offset;
 /// Why dead letters could not be read, redriven or discarded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A redriven record was not acknowledged in time. Its dead letter stays unsettled.
-    #[error(
-        "a partition does not acknowledge the records of some dead letters, so those stay open"
-    )]
-    DeliveryTimedOut,
     /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),

@@ -24,5 +24,6 @@ pub use ledger_cache::{LedgerCache, PartitionEpoch};
 pub use rate_limiter::RateLimiter;
 pub use reader::PartitionRange;
 pub use settlement::{
-    SENT_RECORDS_MAX, SettleAction, SettlementCounts, SettlementRun, StampPolicy,
+    SENT_RECORDS_MAX, SettleAction, Settlement, SettlementCounts, SettlementRun, StampPolicy,
+    record_bytes,
 };

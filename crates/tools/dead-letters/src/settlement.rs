@@ -1,15 +1,15 @@
 //! Settles dead letters: redrives or discards them, and records that in the ledger.
 //!
-//! Invariant: a dead letter enters the ledger only after its redriven record is acknowledged. So a
-//! failure can repeat a record, but never loses one.
+//! Invariant: a dead letter never enters the ledger before its redriven record is stored. A Walser
+//! node stores both in one transaction. [`SettlementRun::commit`] serves other brokers, where a
+//! failure can repeat a record.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
+use bytes::Bytes;
 use client::{
-    Cluster, ConsumedRecord, Delivery, NewRecord, Producer, ProducerOptions, RecordHeader,
-    TopicPartition,
+    Cluster, ConsumedRecord, NewRecord, Producer, ProducerOptions, RecordHeader, TopicPartition,
 };
-use env::clock::{Deadline, timeout_at};
 use records::Offset;
 use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ use crate::ledger::{Ledger, OffsetRanges};
 /// How many sent records are remembered, so that a record with several dead letters is sent only
 /// once.
 pub const SENT_RECORDS_MAX: usize = 500_000;
+
+/// A run has to commit once its pending records have this size, because they wait in memory.
+const PENDING_BYTES_MAX: usize = 4 << 20;
 
 /// Whether a redrive to the source topic needs the broker's stamp on a dead letter. That is a
 /// header which clients cannot write.
@@ -65,25 +68,70 @@ pub struct SettlementRun<'a> {
     action: SettleAction<'a>,
     cluster: Cluster,
     original_finder: OriginalFinder,
-    producer: Producer,
     /// The positions of the original records that need not be sent again.
     pub sent_records: HashSet<SourcePosition>,
     stamp_policy: StampPolicy,
-    /// The dead letters that the next commit enters in the ledger.
-    pending: Vec<PendingDeadLetter>,
-    /// When the run stops waiting for its redriven records, so that the acknowledged ones still
-    /// enter the ledger.
-    pub send_deadline: Option<Deadline>,
+    pending: Pending,
     /// What has become of the dead letters so far.
     pub counts: SettlementCounts,
 }
 
-/// A dead letter that is redriven or discarded, but not in the ledger yet.
-struct PendingDeadLetter {
-    partition: i32,
-    offset: Offset,
-    /// The acknowledgement of its redriven record. `None` if no record was sent for it.
-    delivery: Option<Delivery>,
+/// What the next commit of a run stores.
+#[derive(Default)]
+struct Pending {
+    settlements: Vec<Settlement>,
+    /// The index of the settlement that redrives each original record.
+    index_by_source: HashMap<SourcePosition, usize>,
+    dead_letter_count: u64,
+    /// About the size of the records.
+    bytes: usize,
+}
+
+/// Dead letters that enter the ledger together with one redriven record.
+pub struct Settlement {
+    /// `None` for a discard, or if the run has sent the record before.
+    pub record: Option<NewRecord>,
+    /// The partition and offset of each dead letter.
+    dead_letters: Vec<(i32, Offset)>,
+}
+
+impl Pending {
+    /// Adds a dead letter. Without a `record` of its own, it shares the outcome of the dead letter
+    /// that redrives its `source`.
+    fn add(
+        &mut self,
+        dead_letter: &ConsumedRecord,
+        source: SourcePosition,
+        record: Option<NewRecord>,
+    ) {
+        let position = (dead_letter.partition, dead_letter.offset);
+        self.dead_letter_count += 1;
+        match (&record, self.index_by_source.get(&source)) {
+            (None, Some(&index)) => return self.settlements[index].dead_letters.push(position),
+            (None, None) => {}
+            (Some(record), _) => {
+                self.bytes += record_bytes(record);
+                self.index_by_source.insert(source, self.settlements.len());
+            }
+        }
+        self.settlements.push(Settlement {
+            record,
+            dead_letters: vec![position],
+        });
+    }
+}
+
+/// The most bytes that a record takes in a batch.
+#[must_use]
+pub fn record_bytes(record: &NewRecord) -> usize {
+    // The lengths, the timestamp and the offset are varints.
+    const RECORD_OVERHEAD: usize = 40;
+    const HEADER_OVERHEAD: usize = 10;
+    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers = record.headers.iter();
+    let header_bytes =
+        headers.map(|header| HEADER_OVERHEAD + header.name.len() + len(&header.value));
+    RECORD_OVERHEAD + len(&record.key) + len(&record.value) + header_bytes.sum::<usize>()
 }
 
 /// What has become of some dead letters.
@@ -120,30 +168,28 @@ impl<'a> SettlementRun<'a> {
         if !dry_run {
             Ledger::create_topic(cluster).await?;
         }
-        // The client's size limit is generous, so that the topic's own limit decides.
-        let options = ProducerOptions {
-            create_topics: false,
-            record_bytes_max: 30 << 20,
-            ..ProducerOptions::default()
-        };
         Ok(SettlementRun {
             dry_run,
             action,
             original_finder: OriginalFinder::new(cluster),
-            producer: Producer::new(cluster, options),
             cluster: cluster.clone(),
             sent_records: HashSet::new(),
             stamp_policy,
-            pending: Vec::new(),
+            pending: Pending::default(),
             counts: SettlementCounts::default(),
-            send_deadline: None,
         })
     }
 
     /// The number of dead letters that are settled, or will be with the next commit.
     #[must_use]
     pub fn accepted_count(&self) -> u64 {
-        self.counts.settled + self.pending.len() as u64
+        self.counts.settled + self.pending.dead_letter_count
+    }
+
+    /// Whether the run has to commit before it settles more.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.pending.bytes >= PENDING_BYTES_MAX
     }
 
     /// Finds the original record to redrive for a dead letter. It goes to `target_topic`, or
@@ -168,11 +214,10 @@ impl<'a> SettlementRun<'a> {
         Ok(record)
     }
 
-    /// Redrives or discards one dead letter. The next [`SettlementRun::commit`] records it as
-    /// settled.
+    /// Prepares the redrive or discard of one dead letter, which the next commit carries out.
     ///
-    /// A redrive produces the original record again, unless this run has already done so for
-    /// another dead letter. `prepare` can change the record before it is sent.
+    /// A redrive produces the original record again, unless this run does so for another dead
+    /// letter. `prepare` can change the record before it is sent.
     #[env::boxed]
     pub async fn settle(
         &mut self,
@@ -191,7 +236,7 @@ impl<'a> SettlementRun<'a> {
         }
 
         let source_position = dead_letter.source_position();
-        let mut delivery = None;
+        let mut redriven_record = None;
         if let SettleAction::Redrive { target_topic } = self.action
             && !self.sent_records.contains(&source_position)
         {
@@ -217,7 +262,7 @@ impl<'a> SettlementRun<'a> {
             };
             if !self.dry_run {
                 prepare(&mut record);
-                delivery = Some(await_until(self.send_deadline, self.producer.send(record)).await?);
+                redriven_record = Some(record);
             }
             // Bounds the memory. At worst, a record is sent twice.
             if self.sent_records.len() >= SENT_RECORDS_MAX {
@@ -226,89 +271,102 @@ impl<'a> SettlementRun<'a> {
             // The dead letters of RocketMQ's ordered consumers all have the offset -1, which
             // identifies no record.
             if dead_letter.source_offset >= Offset::ZERO {
-                self.sent_records.insert(source_position);
+                self.sent_records.insert(source_position.clone());
             }
         }
 
-        let ConsumedRecord {
-            partition, offset, ..
-        } = dead_letter.record;
-        self.pending.push(PendingDeadLetter {
-            partition,
-            offset,
-            delivery,
-        });
+        self.pending
+            .add(&dead_letter.record, source_position, redriven_record);
         Ok(())
     }
 
-    /// Waits until the redriven records are acknowledged, and then records the pending dead letters
+    /// Takes what the next commit would store, for a caller that stores it by itself. That caller
+    /// passes what it has stored to [`SettlementRun::count_settled`].
+    pub fn take_pending(&mut self) -> Vec<Settlement> {
+        std::mem::take(&mut self.pending).settlements
+    }
+
+    /// The records for the ledger topic that mark the dead letters of `settlements` as settled.
+    pub fn ledger_records<'s>(
+        &self,
+        reader: &mut DeadLetterReader,
+        settlements: impl IntoIterator<Item = &'s Settlement>,
+    ) -> Vec<NewRecord> {
+        let mut offsets = OffsetRanges::default();
+        for settlement in settlements {
+            for (partition, offset) in &settlement.dead_letters {
+                offsets.add(*partition, offset.0, offset.next().0);
+            }
+        }
+        reader.ledger.build_records(&offsets, self.action.outcome())
+    }
+
+    /// Counts dead letters that have entered the ledger.
+    pub fn count_settled<'s>(&mut self, settlements: impl IntoIterator<Item = &'s Settlement>) {
+        for settlement in settlements {
+            self.counts.settled += settlement.dead_letters.len() as u64;
+        }
+    }
+
+    /// Sends the redriven records, and once they are acknowledged, records the pending dead letters
     /// as settled in the ledger topic.
     ///
     /// A dead letter whose record has failed stays unsettled. The first such error is returned
     /// after the others are recorded.
     #[env::boxed]
     pub async fn commit(&mut self, reader: &mut DeadLetterReader) -> Result<(), Error> {
-        let mut settled_offsets = OffsetRanges::default();
-        let mut settled_count = 0;
-        let mut first_error = None;
-        for PendingDeadLetter {
-            partition,
-            offset,
-            delivery,
-        } in std::mem::take(&mut self.pending)
-        {
-            match delivery {
-                Some(delivery) => {
-                    if let Err(error) = await_until(self.send_deadline, delivery.wait()).await {
-                        first_error.get_or_insert(error);
-                        continue;
-                    }
-                }
-                // This dead letter may share its record with an earlier one whose delivery has
-                // failed.
-                None if first_error.is_some() => continue,
-                None => {}
-            }
-            settled_offsets.add(partition, offset.0, offset.next().0);
-            settled_count += 1;
+        let settlements = self.take_pending();
+        if self.dry_run {
+            self.count_settled(&settlements);
+            return Ok(());
         }
 
-        if !self.dry_run {
-            // A new producer, because unacknowledged records may have used up the buffer of the
-            // first.
-            let options = ProducerOptions {
-                create_topics: false,
-                ..ProducerOptions::default()
+        let producer = self.new_producer();
+        let mut deliveries = Vec::new();
+        for mut settlement in settlements {
+            let delivery = match settlement.record.take() {
+                Some(record) => Some(producer.send(record).await),
+                None => None,
             };
-            let producer = Producer::new(&self.cluster, options);
-            let mut deliveries = Vec::new();
-            for ledger_record in reader
-                .ledger
-                .build_records(&settled_offsets, self.action.outcome())
-            {
-                deliveries.push(producer.send(ledger_record).await?);
-            }
-            for delivery in deliveries {
-                delivery.wait().await?;
+            deliveries.push((settlement, delivery));
+        }
+
+        let mut stored = Vec::new();
+        let mut first_error = None;
+        for (settlement, delivery) in deliveries {
+            let outcome = match delivery {
+                Some(Ok(delivery)) => delivery.wait().await.map(drop),
+                Some(Err(error)) => Err(error),
+                None => Ok(()),
+            };
+            match outcome {
+                Ok(()) => stored.push(settlement),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
 
-        self.counts.settled += settled_count;
-        first_error.map_or(Ok(()), Err)
-    }
-}
+        // A new producer, because a failure may have stopped the first.
+        let producer = self.new_producer();
+        let mut deliveries = Vec::new();
+        for ledger_record in self.ledger_records(reader, &stored) {
+            deliveries.push(producer.send(ledger_record).await?);
+        }
+        for delivery in deliveries {
+            delivery.wait().await?;
+        }
 
-/// Awaits an operation of the producer, until `deadline` if there is one. An operation that is
-/// already complete succeeds even after the deadline.
-async fn await_until<T>(
-    deadline: Option<Deadline>,
-    operation: impl Future<Output = Result<T, client::ClientError>>,
-) -> Result<T, Error> {
-    match deadline {
-        Some(deadline) => Ok(timeout_at(deadline, operation)
-            .await
-            .ok_or(Error::DeliveryTimedOut)??),
-        None => Ok(operation.await?),
+        self.count_settled(&stored);
+        first_error.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn new_producer(&self) -> Producer {
+        // The client's size limit is generous, so that the topic's own limit decides.
+        let options = ProducerOptions {
+            create_topics: false,
+            record_bytes_max: 30 << 20,
+            ..ProducerOptions::default()
+        };
+        Producer::new(&self.cluster, options)
     }
 }
 

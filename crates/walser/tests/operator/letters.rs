@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::operator::fleet::{Fleet, until};
 use crate::support::{Broker, Sandbox, finished, walser};
 
 #[test]
@@ -84,7 +85,8 @@ fn a_redrive_acts_only_on_stamped_dead_letters() {
         "topic produce payments --json",
         &stamped.to_string(),
     );
-    write_letter("eve", "payments", 1, None);
+    // The marker of the last redrive has the offset 1.
+    write_letter("eve", "payments", 2, None);
     out(
         "ops",
         "dlq redrive dlq.workers --source payments --to payments",
@@ -134,7 +136,7 @@ fn a_letter_without_a_copy_names_no_record_of_a_recreated_topic() {
 
 #[test]
 fn neither_a_killed_redrive_nor_two_at_once_send_a_record_twice() {
-    let fleet = crate::operator::fleet::Fleet::of(1, &[]);
+    let fleet = Fleet::of(1, &[]);
     for topic in ["jobs", "dlq.jobs"] {
         fleet.out(1, &format!("topic create {topic} -p 1"));
     }
@@ -168,7 +170,7 @@ fn neither_a_killed_redrive_nor_two_at_once_send_a_record_twice() {
     };
 
     let mut killed = redrive("--until 59");
-    crate::operator::fleet::until("the first record", || {
+    until("the first record", || {
         !fleet.out(1, "topic consume jobs").is_empty()
     });
     killed.kill().unwrap();
@@ -186,7 +188,7 @@ fn neither_a_killed_redrive_nor_two_at_once_send_a_record_twice() {
 
 #[test]
 fn a_redrive_settles_the_acknowledged_letters_while_another_partition_has_no_leader() {
-    let mut fleet = crate::operator::fleet::Fleet::of(3, &[]);
+    let mut fleet = Fleet::of(3, &[]);
     fleet.out(1, "topic create jobs -p 3 -r 1");
     fleet.out(1, "topic create dlq.jobs -p 1");
     let letters = (0..3).map(|partition| {
@@ -217,4 +219,63 @@ fn a_redrive_settles_the_acknowledged_letters_while_another_partition_has_no_lea
     fleet.start(&[3]);
     assert_eq!(fleet.out(1, "dlq redrive dlq.jobs"), "1 letter redriven\n");
     assert_eq!(fleet.out(1, "topic consume jobs"), "job\n".repeat(3));
+}
+
+#[test]
+fn a_node_that_dies_during_a_redrive_sends_no_record_twice() {
+    let mut fleet = Fleet::of(1, &[]);
+    for topic in ["jobs", "dlq.jobs"] {
+        fleet.out(1, &format!("topic create {topic} -p 1"));
+    }
+    let values = Vec::from_iter((0..30).map(|number| number.to_string()));
+    write_letters(&fleet, &values);
+
+    let line = format!("dlq redrive dlq.jobs --rate 5 -b {}", fleet.address(1));
+    let mut redrive = walser().args(line.split(' ')).spawn().unwrap();
+    until("the first record", || {
+        !fleet.out(1, "topic consume jobs").is_empty()
+    });
+    fleet.kill(&[1]);
+    redrive.kill().unwrap();
+    redrive.wait().unwrap();
+
+    fleet.start(&[1]);
+    fleet.out(1, "dlq redrive dlq.jobs");
+    assert_eq!(fleet.out(1, "topic consume jobs"), values.join("\n") + "\n");
+}
+
+#[test]
+fn a_record_that_its_topic_rejects_holds_up_no_other() {
+    let fleet = Fleet::of(1, &[]);
+    fleet.out(1, "topic create jobs -p 1 --config max.message.bytes=1000");
+    fleet.out(1, "topic create dlq.jobs -p 1");
+    write_letters(
+        &fleet,
+        &["first".into(), "large".repeat(1_000), "last".into()],
+    );
+
+    let done = fleet.run(1, "dlq redrive dlq.jobs");
+    assert_eq!(
+        (done.code, done.out.as_str()),
+        (1, "2 letters redriven\n"),
+        "{done:?}"
+    );
+    assert_eq!(fleet.out(1, "topic consume jobs"), "first\nlast\n");
+}
+
+/// Writes a dead letter to `dlq.jobs` for each value, as if it had failed in `jobs`.
+fn write_letters(fleet: &Fleet, values: &[String]) {
+    let letters = values.iter().enumerate().map(|(offset, value)| {
+        let headers = json!({
+            "__dlq.errors.topic": "jobs", "__dlq.errors.partition": "0",
+            "__dlq.errors.offset": offset.to_string(),
+        });
+        format!("{}\n", json!({"value": value, "headers": headers}))
+    });
+    let done = fleet.run_with(
+        1,
+        "topic produce dlq.jobs --json",
+        &letters.collect::<String>(),
+    );
+    assert_eq!(done.code, 0, "{done:?}");
 }

@@ -25,9 +25,6 @@ use crate::gateway::Gateway;
 /// The cluster stats omit the queues that cannot be counted in this time.
 const COUNT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 const CONCURRENT_COUNTS_MAX: usize = 16;
-/// How long a redrive waits for its records to be written. The rest of its lease is for updating
-/// the ledger.
-const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(9);
 
 /// One caller's cursor over the dead letters of a topic.
 pub struct DeadLetterCursor<'a> {
@@ -242,16 +239,13 @@ impl<'a> DeadLetterCursor<'a> {
         self.agent
             .require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
         let stamp_policy = self.agent.stamp_policy();
-        let send_deadline = Some(env::clock::Deadline::after(SEND_TIMEOUT));
-        let mut settlement =
-            SettlementRun::begin(&self.cluster, action, stamp_policy, dry_run).await?;
-        settlement.send_deadline = send_deadline;
+        let settlement = SettlementRun::begin(&self.cluster, action, stamp_policy, dry_run).await?;
         self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }
 
-    /// Checks the caller's permissions, and redrives or discards one dead letter.
-    /// [`DeadLetterCursor::save_settlement`] then records it as settled.
+    /// Checks the caller's permissions, and redrives or discards one dead letter. That takes effect
+    /// with [`DeadLetterCursor::save_settlement`] at the latest.
     ///
     /// A dead letter holds a copy of its original record, or else only refers to it. In that case,
     /// a redrive reads the source topic.
@@ -282,7 +276,12 @@ impl<'a> DeadLetterCursor<'a> {
                 .map(bytes::Bytes::len);
             agent.charge_quota(QuotaKind::Produce, bytes.sum());
         };
-        Ok(settlement.settle(dead_letter, &prepare).await?)
+        settlement.settle(dead_letter, &prepare).await?;
+
+        if settlement.is_full() {
+            agent.commit_redrive(settlement, &mut self.reader).await?;
+        }
+        Ok(())
     }
 
     /// Marks these records as already redriven, so that they are not sent again.
@@ -313,10 +312,18 @@ impl<'a> DeadLetterCursor<'a> {
         let Some((mut settlement, action, dry_run)) = self.settlement.take() else {
             return (SettlementCounts::default(), Some(no_settlement_error()));
         };
-        let saved = settlement
-            .commit(&mut self.reader)
-            .await
-            .map_err(Into::into);
+        let saved = match action {
+            dead_letters::SettleAction::Redrive { .. } if !dry_run => {
+                self.agent
+                    .commit_redrive(&mut settlement, &mut self.reader)
+                    .await
+            }
+            // These write at most to the ledger, so they need no transaction.
+            _ => settlement
+                .commit(&mut self.reader)
+                .await
+                .map_err(Into::into),
+        };
         let (counts, outcome) = (settlement.counts, failure.map_or(saved, Err));
         if dry_run {
             return (counts, outcome.err());

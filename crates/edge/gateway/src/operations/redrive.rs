@@ -1,9 +1,10 @@
 //! Redrives and discards dead letters in batches.
 //!
-//! One batch reads the ledger, sends records, and enters their dead letters in the ledger. A lease
-//! in the metadata excludes other batches on the topic meanwhile, and a batch continues if its
-//! client disconnects. So neither a second redrive nor a killed one repeats a dead letter. A node
-//! that dies during a batch can.
+//! One batch reads the ledger, and then stores its records and their entries in the ledger in one
+//! transaction. A lease in the metadata excludes other batches on the topic meanwhile. So neither a
+//! second redrive nor the death of a client or a node repeats a dead letter.
+
+mod commit;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -20,6 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
+use crate::request::Position;
+use crate::stored::PartitionId;
 
 /// The lease on a topic expires after this time, if its holder has died.
 const LEASE_TIME: Duration = Duration::from_secs(20);
@@ -120,6 +123,10 @@ impl Agent {
             sleep(LEASE_RETRY_BACKOFF).await;
         };
 
+        let work = async {
+            self.wait_for_ledger_transactions().await?;
+            Result::Ok(work.await)
+        };
         // After a timeout, writes may still be in flight, so let the lease expire instead of
         // releasing it.
         let outcome = timeout(work_timeout, work).await.ok_or_else(|| {
@@ -127,7 +134,24 @@ impl Agent {
         })?;
         // `None` releases the lease. If that fails, it expires.
         let _ = node.update_lease(&lease_name, holder, None).await;
-        Ok(outcome)
+        outcome
+    }
+
+    /// Waits until the transactions that have written to the ledger so far have ended. An open one
+    /// hides its own entries and all later ones, whose dead letters would then pass for open.
+    async fn wait_for_ledger_transactions(&self) -> Result<()> {
+        let Some(ledger) = self.gateway.image().topic(LEDGER_TOPIC).cloned() else {
+            return Ok(());
+        };
+        let client = self.gateway.internal_client();
+        let partition = PartitionId::of(&ledger, 0);
+        let written_end = client
+            .resolve_offset(partition, Position::AfterWritten)
+            .await?;
+        while client.resolve_offset(partition, Position::End).await? < written_end {
+            sleep(LEASE_RETRY_BACKOFF).await;
+        }
+        Ok(())
     }
 
     /// Redrives or discards one batch of dead letters. Runs in its own task, so that it completes

@@ -88,20 +88,11 @@ impl MissCause {
     /// Classifies the error of an append, and counts it if a limit has caused it.
     fn from_error(error: &Error) -> MissCause {
         error.record_if_limit_exceeded("amqp");
-        if MissCause::is_permanent_rejection(error) {
+        if error.is_permanent_rejection() {
             MissCause::Rejected
         } else {
             MissCause::Unknown
         }
-    }
-
-    /// Whether an error means that the message is certainly not stored, and that a retry would fail
-    /// too.
-    pub(crate) fn is_permanent_rejection(error: &Error) -> bool {
-        matches!(
-            error.kind,
-            Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict
-        )
     }
 }
 

@@ -20,7 +20,6 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use gateway::InternalClient;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::transactions::Transactor;
 use gateway::{Eviction, Kind, RequestDeadlines, Result, incomplete_response};
 use parking_lot::Mutex;
 use records::delivery::QueueId;
@@ -47,7 +46,6 @@ pub(crate) struct QueueManager {
     pub(crate) dispatchers: Dispatchers,
     pub(super) seals: super::reservations::Seals,
     pub(super) capacity_reservations: super::reservations::ReservationTable,
-    pub(crate) transactor: Transactor,
     /// The open connections, by their tokens.
     pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,
     /// The connections of all protocols.
@@ -101,7 +99,6 @@ impl QueueManager {
         all_connections: Arc<Connections>,
     ) -> QueueManager {
         QueueManager {
-            transactor: Transactor::new(internal_client.router.clone()),
             started_at: internal_client.router.now(),
             internal_client,
             dispatchers: Dispatchers::default(),

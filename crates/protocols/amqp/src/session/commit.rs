@@ -33,7 +33,7 @@ use super::publisher::{Publisher, route_into_batch};
 use super::receiver::{Receiver, Settlement};
 use crate::driver::capacity::{CapacityReservation, rejects_at_limit};
 use crate::driver::publish_batch::{
-    EncodedBatch, MissCause, PublishBatch, ReplyAddress, send_direct_replies, target_exists,
+    EncodedBatch, PublishBatch, ReplyAddress, send_direct_replies, target_exists,
 };
 use crate::driver::queue_manager::QueueManager;
 use crate::limits::{
@@ -112,7 +112,7 @@ fn unknown_outcome_error(cause: &Error) -> Error {
 /// The error of a commit that has certainly failed. Unless a queue has rejected it, the client
 /// should try another node.
 fn rollback_error(cause: &Error) -> Error {
-    let kind = if MissCause::is_permanent_rejection(cause) {
+    let kind = if cause.is_permanent_rejection() {
         cause.kind
     } else {
         Kind::Unavailable
@@ -585,7 +585,7 @@ impl<'a> CommitPlan<'a> {
         self.run_concurrently(vec![storing])
             .await
             .map_err(|error| {
-                if MissCause::is_permanent_rejection(&error) {
+                if error.is_permanent_rejection() {
                     rollback_error(&error)
                 } else {
                     unknown_outcome_error(&error)
@@ -600,7 +600,7 @@ impl<'a> CommitPlan<'a> {
     /// Appends the commit's messages in a Kafka transaction. Retries if that is aborted through no
     /// fault of the messages, as after a failover.
     async fn store_in_transaction(&self) -> Result<StoredCommit<'a>> {
-        let transactor = &self.queue_manager.transactor;
+        let transactor = &self.queue_manager.internal_client.transactor;
         let mut attempt = 0;
         let timeout = self.attempt_timeout();
         loop {
@@ -644,7 +644,7 @@ impl<'a> CommitPlan<'a> {
             };
 
             attempt += 1;
-            if attempt == COMMIT_ATTEMPTS_MAX || MissCause::is_permanent_rejection(&cause) {
+            if attempt == COMMIT_ATTEMPTS_MAX || cause.is_permanent_rejection() {
                 return Err(rollback_error(&cause));
             }
         }
@@ -673,6 +673,7 @@ impl<'a> CommitPlan<'a> {
                     let topic_partition = target.topic_partition();
                     let outcome = self
                         .queue_manager
+                        .internal_client
                         .transactor
                         .await_writable(self.write_flow, &topic_partition)
                         .await;

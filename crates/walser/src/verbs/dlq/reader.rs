@@ -111,9 +111,7 @@ impl From<dead_letters::Error> for Failure {
     fn from(error: dead_letters::Error) -> Failure {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::FetchStalled { .. } | dead_letters::Error::DeliveryTimedOut => {
-                Failure::failed(error.to_string())
-            }
+            dead_letters::Error::FetchStalled { .. } => Failure::failed(error.to_string()),
         }
     }
 }

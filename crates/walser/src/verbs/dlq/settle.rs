@@ -146,7 +146,7 @@ impl SettleRun<'_> {
             rate_limiter.wait().await;
             // The empty callback leaves a redriven record unchanged.
             settlement.settle(dead_letter, &|_| {}).await?;
-            if self.next_progress.has_passed() {
+            if self.next_progress.has_passed() || settlement.is_full() {
                 settlement.commit(&mut self.dead_letters.unfiltered).await?;
                 self.print_progress(settlement.counts, 0);
             }
