@@ -460,7 +460,7 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
         problems.push(warning_problem(
             "crash_wait",
             "After a crash, some partitions wait for a second replica.".to_owned(),
-            "Start it. If it is gone for good, run 'walser topic recover', which loses records only if the first replica's disk was rolled back.",
+            "Start it. If it is gone for good, run 'walser topic recover', which may lose the last acknowledged records.",
         ));
     }
 

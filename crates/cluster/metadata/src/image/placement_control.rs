@@ -152,11 +152,8 @@ impl Image {
                 .is_some_and(|broker| broker.fenced || absent.contains(&node))
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
-        // A topic with relaxed durability has already recorded a possible loss for its next leader
-        // epoch, so it does not wait.
-        let expects_loss = partition.election_state.last_loss_epoch() > partition.leader_epoch;
         if !partition.election_state.needs_log_comparison
-            || expects_loss
+            || partition.expects_loss()
             || partition.isr_and_elr().filter(is_back).count() != 1
         {
             return false;

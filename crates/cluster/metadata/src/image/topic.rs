@@ -139,6 +139,13 @@ impl PartitionImage {
         self.leader.is_none() && self.election_state.needs_log_comparison
     }
 
+    /// Whether a possible loss is recorded for its next leader epoch, as after a crash with relaxed
+    /// durability. Its election then waits for no second replica.
+    #[must_use]
+    pub fn expects_loss(&self) -> bool {
+        self.election_state.last_loss_epoch() > self.leader_epoch
+    }
+
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
     pub fn isr_and_elr(&self) -> impl Iterator<Item = NodeId> {
         self.isr

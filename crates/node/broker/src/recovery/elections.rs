@@ -99,7 +99,6 @@ impl Cluster {
         is_selected: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
     ) -> Vec<PartitionRecoveryPlan> {
         let image = self.node.image();
-        let defaults = to_controller_defaults(&self.node.config_at_start, self.node.id);
         let mut plans = Vec::new();
         let mut partitions_by_node = BTreeMap::<NodeId, Vec<PartitionKey>>::new();
         for topic in image.topics() {
@@ -137,8 +136,9 @@ impl Cluster {
                         .filter(|node| image.is_alive(*node))
                         .collect(),
                     witnesses: Vec::new(),
-                    allows_straggler: partition.replicas.len() >= 3
-                        && defaults.min_in_sync(&image, topic, partition_index) >= 2,
+                    // The settings may have changed since the crash, so they do not tell.
+                    may_have_had_straggler: partition.replicas.len() >= 3
+                        && !partition.expects_loss(),
                     delays_delivery: super::delays_delivery(&image, topic),
                 });
             }

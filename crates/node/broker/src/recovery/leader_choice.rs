@@ -35,8 +35,8 @@ pub struct PartitionRecoveryPlan {
     pub complete: Vec<NodeId>,
     /// Those that were complete when the first of them returned from a crash.
     pub witnesses: Vec<NodeId>,
-    /// Whether the partition's settings allow a straggler.
-    pub allows_straggler: bool,
+    /// Whether a replica may have lost committed records as the straggler.
+    pub may_have_had_straggler: bool,
     /// Whether the topic has `delivery.delay`.
     pub delays_delivery: bool,
 }
@@ -134,11 +134,11 @@ impl PartitionRecoveryPlan {
 
     /// Whether `log` is longer than the only complete one, which is empty and may be a straggler's.
     /// An empty log cannot show whether `log` has its lost records, or those of a deposed leader.
-    /// So `log` is proposed, but only an operator elects it.
+    /// So `log` is proposed, but its election is unclean.
     fn may_extend_emptied_straggler(&self, log: &ReplicaLog) -> bool {
         let complete_logs =
             Vec::from_iter(self.logs().filter(|log| self.complete.contains(&log.node)));
-        self.allows_straggler
+        self.may_have_had_straggler
             && matches!(complete_logs[..], [only] if only.last_epoch < 0 && only.log_end < log.log_end)
     }
 
@@ -241,6 +241,15 @@ impl PartitionRecoveryPlan {
         })
     }
 
+    /// Whether the log of `node` differs from the one that the comparison chooses.
+    fn is_behind_best_log(&self, node: NodeId) -> bool {
+        let end_of = |node| {
+            let log = self.logs().find(|log| log.node == node)?;
+            Some((log.last_epoch, log.log_end))
+        };
+        self.choose_leader().and_then(end_of) != end_of(node)
+    }
+
     /// The replicas that have not reported the state of their logs.
     fn unreported_replicas(&self) -> Vec<NodeId> {
         let unreported = self
@@ -274,7 +283,9 @@ impl PartitionRecoveryPlan {
         // Only a second replica could show that the leader has lost nothing. Without one,
         // mark the election as unclean, so that transactions which it may have truncated are
         // aborted.
-        if image.lacks_second_replica_without(partition, &self.unreported_replicas()) {
+        if image.lacks_second_replica_without(partition, &self.unreported_replicas())
+            || leader.is_some_and(|leader| self.is_behind_best_log(leader))
+        {
             election.contains_log_of = None;
         }
         Some(election)
@@ -296,14 +307,18 @@ impl PartitionRecoveryPlan {
             .topic_by_id(self.of.topic)?
             .partition(self.of.partition)?;
         let election = self.build_election(self.choose_leader())?;
-        // An operator has to decide if a replica with all committed records is alive, but cannot
-        // open its log or vouch for the chosen one.
-        if !self.complete.is_empty() && election.contains_log_of.is_none() {
+        // If a replica with all committed records is alive but cannot open its log, an operator has
+        // to decide.
+        let has_complete_log = self.logs().any(|log| self.complete.contains(&log.node));
+        if !self.complete.is_empty() && !has_complete_log {
             return None;
         }
 
         let key = (self.of.topic, self.of.partition);
-        if waits.lacks_second_replica(image, key, partition, &self.unreported_replicas()) {
+        let is_unconfirmed = has_complete_log && election.contains_log_of.is_none();
+        if is_unconfirmed
+            || waits.lacks_second_replica(image, key, partition, &self.unreported_replicas())
+        {
             return match wait_status {
                 WaitStatus::TimedOut => self.build_requested_election(image, election.leader),
                 WaitStatus::Waiting => None,
@@ -342,7 +357,7 @@ mod tests {
             replicas,
             complete: Vec::new(),
             witnesses: Vec::new(),
-            allows_straggler: false,
+            may_have_had_straggler: false,
             delays_delivery: false,
         }
     }
@@ -416,7 +431,7 @@ mod tests {
             let plan = PartitionRecoveryPlan {
                 complete: vec![NodeId(1)],
                 witnesses: witnesses.to_vec(),
-                allows_straggler: true,
+                may_have_had_straggler: true,
                 ..plan(&logs)
             };
             let election = plan.build_election(plan.choose_leader()).unwrap();
@@ -504,6 +519,33 @@ mod tests {
             plan.build_requested_election(&image, alone.leader),
             Some(alone)
         );
+    }
+
+    #[test]
+    fn every_election_beside_an_emptied_straggler_without_a_witness_is_unclean() {
+        let removal = MetadataRecord::UnregisterBroker { node: NodeId(2) };
+        let image = image_after_crash().apply(&[removal]).0;
+        let logs: [(&[(i32, i64)], i64); 3] =
+            [(&[(-1, 90)], 90), (&[(-1, 0)], 0), (&[(1, 100)], 50)];
+        let mut plan = PartitionRecoveryPlan {
+            complete: vec![NodeId(1)],
+            may_have_had_straggler: true,
+            ..plan(&logs)
+        };
+        plan.replicas[1] = (NodeId(2), ReplicaState::Removed);
+        let waits = SecondReplicaWaits::default();
+        let outcome = |election: Option<ForcedLeader>| {
+            election.map(|election| (election.leader, election.contains_log_of))
+        };
+        let automatic = |status| outcome(plan.build_automatic_election(&image, &waits, status));
+
+        assert_eq!(automatic(WaitStatus::Waiting), None);
+        assert_eq!(
+            automatic(WaitStatus::TimedOut),
+            Some((Some(NodeId(3)), None))
+        );
+        let requested = plan.build_requested_election(&image, Some(NodeId(1)));
+        assert_eq!(outcome(requested), Some((Some(NodeId(1)), None)));
     }
 
     #[test]
