@@ -191,15 +191,19 @@ impl QueueGroup {
             let (batch, covered_ranges) = building.await?;
             dead_ranges = covered_ranges;
 
-            if let Some(possible) = &mut *queue.possible_dead_letters.lock() {
+            let duplicates = DuplicateSearch::Since(attempt.from.0);
+            let written = driver
+                .replicas
+                .write_dead_letters(&topic, attempt.partition, batch, duplicates)
+                .await;
+            // Only an unknown outcome prolongs the search, or a busy queue would never end it.
+            if written.is_err()
+                && let Some(possible) = &mut *queue.possible_dead_letters.lock()
+            {
                 let ends = dead_ranges.iter().map(|range| range.offsets.end);
                 possible.source_end = ends.fold(possible.source_end, Offset::max);
             }
-            let duplicates = DuplicateSearch::Since(attempt.from.0);
-            driver
-                .replicas
-                .write_dead_letters(&topic, attempt.partition, batch, duplicates)
-                .await?;
+            written?;
         }
 
         queue.update_machine(
