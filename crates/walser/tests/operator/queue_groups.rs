@@ -9,7 +9,7 @@ use crate::operator::fleet::{Fleet, until};
 /// The events of a test have this many subjects.
 const SUBJECTS: u32 = 20;
 
-/// A member of the group `workers`.
+/// A member of a queue group.
 struct Member {
     line: Line,
     /// The numbers that it has received, in their order.
@@ -18,12 +18,16 @@ struct Member {
 
 impl Member {
     fn join(fleet: &Fleet, node: i32) -> Member {
+        Member::of_group(fleet, node, "workers")
+    }
+
+    fn of_group(fleet: &Fleet, node: i32, group: &str) -> Member {
         let line = Line::nats(fleet, node);
         let mut member = Member {
             line,
             jobs: Vec::new(),
         };
-        member.request("SUB jobs.* workers 1\r\n");
+        member.request(&format!("SUB jobs.* {group} 1\r\n"));
         member
     }
 
@@ -201,5 +205,24 @@ fn a_group_reads_a_new_partition_from_its_start() {
     fleet.out(1, "topic alter jobs --partitions 3");
 
     produce(&fleet, 0..100);
+    expect_each_once(&mut members, 100);
+}
+
+#[test]
+fn a_group_whose_only_node_was_fenced_goes_on_where_it_stopped() {
+    let fleet = storing_jobs(3, &[]);
+    let leader = leader_of_jobs(&fleet);
+    let frozen = leader % 3 + 1;
+    let mut other_group = [Member::of_group(&fleet, leader, "audit")];
+    let mut members = [Member::join(&fleet, frozen)];
+    let mut publisher = Line::nats(&fleet, leader);
+    publish(&mut publisher, 0..10, 10);
+    expect_each_once(&mut members, 10);
+
+    fleet.freeze(frozen, |_| {
+        // These events are committed only once the frozen node is fenced.
+        publish(&mut publisher, 10..100, 10);
+        expect_each_once(&mut other_group, 100);
+    });
     expect_each_once(&mut members, 100);
 }

@@ -65,7 +65,7 @@ struct CollectProgress {
     epoch: i32,
 }
 
-link::request!(CollectProgress, "events.progress", Read, Data => Result<Option<PartitionProgress>>);
+link::request!(CollectProgress, "events.progress", Read, Data => Result<Vec<PartitionProgress>>);
 
 impl RoutingTable {
     /// Counts an interest of any node, if it is a group's member on stored events. The caller then
@@ -139,8 +139,9 @@ impl GroupFeeds {
 impl GroupFeed {
     /// Forgets the groups that have ended, and adds the new ones.
     fn set_groups(&self, member_counts: &HashMap<Arc<str>, usize>) {
-        let groups = &mut self.progress.lock().groups;
-        groups.retain(|group, _| member_counts.contains_key(group));
+        let mut progress = self.progress.lock();
+        progress.retain_groups(|group| member_counts.contains_key(group));
+        let groups = &mut progress.groups;
         if groups.len() < member_counts.len() {
             for group in member_counts.keys() {
                 groups.entry(group.clone()).or_default();
@@ -262,14 +263,16 @@ impl SubjectRouter {
 
     /// Handles [`CollectProgress`]. It fails while this node would still take the offers of an
     /// earlier leader, which the response would lack.
-    fn hand_over_progress(&self, request: &CollectProgress) -> Result<Option<PartitionProgress>> {
+    fn hand_over_progress(&self, request: &CollectProgress) -> Result<Vec<PartitionProgress>> {
         Kind::Unavailable.ensure(
             self.internal_client.leader_epoch(request.partition) >= request.epoch,
             "The node does not know the partition's new leader yet.",
         )?;
         let table = self.table.read();
         let feed = table.group_feeds.get(request.partition);
-        Ok(feed.map(|feed| feed.progress.lock().clone()))
+        Ok(feed
+            .map(|feed| feed.progress.lock().copies())
+            .unwrap_or_default())
     }
 
     /// Handles [`OfferEvents`]. A repeated offer delivers no event twice.
@@ -347,13 +350,9 @@ impl SubjectRouter {
 impl DispatchedFeed {
     /// Creates a feed without groups and without a task.
     fn new(source: StoredPartition, epoch: i32) -> DispatchedFeed {
-        let progress = PartitionProgress {
-            epoch,
-            groups: BTreeMap::new(),
-        };
         let state = Arc::new(GroupFeed {
             source,
-            progress: progress.into(),
+            progress: PartitionProgress::new(epoch).into(),
             group_added: Notify::new(),
         });
         DispatchedFeed {

@@ -22,6 +22,10 @@ pub(crate) struct PartitionProgress {
     /// The leader epoch in which the offsets are valid.
     pub epoch: i32,
     pub groups: BTreeMap<Arc<str>, GroupProgress>,
+    /// Each group's progress under an earlier leader, with its epoch. A newer leader may not have
+    /// collected it, because this node was fenced.
+    #[serde(skip)]
+    earlier: BTreeMap<Arc<str>, (i32, GroupProgress)>,
 }
 
 /// The progress of one queue group in one partition.
@@ -55,14 +59,50 @@ impl SubjectKey {
 }
 
 impl PartitionProgress {
+    /// The progress of no groups.
+    pub(crate) fn new(epoch: i32) -> PartitionProgress {
+        PartitionProgress {
+            epoch,
+            ..PartitionProgress::default()
+        }
+    }
+
+    /// Forgets the groups for which `has_members` is false.
+    pub(crate) fn retain_groups(&mut self, has_members: impl Fn(&str) -> bool) {
+        self.groups.retain(|group, _| has_members(group));
+        self.earlier.retain(|group, _| has_members(group));
+    }
+
+    /// What a leader collects of this node: this progress, and the earlier one of each group that
+    /// has not started in this epoch.
+    pub(crate) fn copies(&self) -> Vec<PartitionProgress> {
+        let has_started = |group| {
+            self.groups
+                .get(group)
+                .is_some_and(|now: &GroupProgress| now.head.is_some())
+        };
+        let earlier = self
+            .earlier
+            .iter()
+            .filter(|(group, _)| !has_started(*group));
+        let earlier = earlier.map(|(group, (epoch, progress))| PartitionProgress {
+            groups: BTreeMap::from([(group.clone(), progress.clone())]),
+            ..PartitionProgress::new(*epoch)
+        });
+        earlier.chain([self.clone()]).collect()
+    }
+
     /// Returns whether the leader of `epoch` may change this progress. A newer leader replaces it,
-    /// because that leader has collected it, and the log may have been truncated since.
+    /// because the log may have been truncated since.
     pub(crate) fn accept_epoch(&mut self, epoch: i32) -> bool {
         if epoch > self.epoch {
-            self.epoch = epoch;
-            for progress in self.groups.values_mut() {
-                *progress = GroupProgress::default();
+            for (group, progress) in &mut self.groups {
+                let replaced = std::mem::take(progress);
+                if replaced.head.is_some() {
+                    self.earlier.insert(group.clone(), (self.epoch, replaced));
+                }
             }
+            self.epoch = epoch;
         }
         epoch == self.epoch
     }

@@ -30,6 +30,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest time between two copies of the progress for the other nodes.
 const SHARE_PERIOD: Duration = Duration::from_millis(100);
 
+/// One read is offered to about so many members at most, counted once for each event. That bounds
+/// the memory of a plan, however many groups there are.
+const RECIPIENTS_PER_READ_MAX: usize = 100_000;
+
 /// Dispatches the events of one partition during one leader epoch.
 pub(super) struct Dispatcher {
     router: Arc<SubjectRouter>,
@@ -87,7 +91,8 @@ impl Dispatcher {
         }
     }
 
-    /// Continues where the earlier leaders have stopped, by merging the progress of all nodes.
+    /// Continues where the groups have stopped, by merging the progress of all nodes. A group that
+    /// no node knows starts at the log end.
     #[env::boxed]
     async fn take_over(&mut self) -> Result<()> {
         let client = self.router.internal_client().clone();
@@ -105,7 +110,7 @@ impl Dispatcher {
         let calls = nodes.into_iter().map(|node| self.call(node, &request));
         let responses = join_all(Vec::from_iter(calls)).await;
         let mut copies = Vec::from_iter(responses.into_iter().flatten().flatten());
-        copies.push(self.feed.progress.lock().clone());
+        copies.extend(self.feed.progress.lock().copies());
         for copy in &mut copies {
             if client.latest_valid_epoch(partition, copy.epoch).is_none() {
                 let boundary = client.end_offset_for_epoch(partition, copy.epoch).await?;
@@ -130,13 +135,9 @@ impl Dispatcher {
     async fn step(&mut self) -> Result<()> {
         let have_all_started = self.feed.progress.lock().have_all_started();
         if !have_all_started {
-            let client = self.router.internal_client();
-            let log_end = client
-                .resolve_offset(self.feed.source.id, Position::End)
-                .await?;
-            self.feed.progress.lock().start_new_groups(log_end);
-        }
-        if !have_all_started || self.next_share.has_passed() {
+            // The group may be an old one, whose only members are at a node that was fenced.
+            self.take_over().await?;
+        } else if self.next_share.has_passed() {
             self.share_progress();
         }
 
@@ -194,11 +195,15 @@ impl Dispatcher {
         if response.is_early {
             DropReason::DeletedByRetention.record();
         }
-        Ok(Chunk {
-            from,
-            end: response.offset,
-            records: response.messages,
-        })
+
+        let group_count = self.feed.progress.lock().groups.len().max(1);
+        let count_max = (RECIPIENTS_PER_READ_MAX / group_count).max(1);
+        let mut records = response.messages;
+        let end = records
+            .get(count_max)
+            .map_or(response.offset, |first_left| first_left.offset);
+        records.truncate(count_max);
+        Ok(Chunk { from, end, records })
     }
 
     /// Offers the due events of a read to their members, and moves the progress past those that

@@ -6,8 +6,8 @@ const GROUP: &str = "workers";
 
 fn started_at(offset: i64) -> PartitionProgress {
     let mut progress = PartitionProgress {
-        epoch: 0,
         groups: BTreeMap::from([(GROUP.into(), GroupProgress::default())]),
+        ..PartitionProgress::new(0)
     };
     progress.start_new_groups(offset);
     progress
@@ -105,4 +105,23 @@ fn a_newer_leader_replaces_the_progress_and_fences_the_older_one() {
     assert!(progress.accept_epoch(1));
     assert!(!progress.have_all_started());
     assert!(!progress.accept_epoch(0));
+}
+
+#[test]
+fn a_node_hands_over_its_old_progress_until_the_new_leader_has_started_the_group() {
+    let heads = |progress: &PartitionProgress| {
+        Vec::from_iter(
+            progress
+                .copies()
+                .iter()
+                .map(|copy| (copy.epoch, copy.head())),
+        )
+    };
+    let mut progress = started_at(10);
+    progress.accept_epoch(1);
+    progress.accept_epoch(2);
+    assert_eq!(heads(&progress), [(0, Some(10)), (2, None)]);
+
+    progress.merge(&started_at(12));
+    assert_eq!(heads(&progress), [(2, Some(12))]);
 }
