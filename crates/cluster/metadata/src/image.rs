@@ -24,6 +24,7 @@ use access::Policy;
 use subjects::service::Services;
 use templates::TemplateCatalog;
 use uuid::Uuid;
+use shared_map::SharedMap;
 
 use self::broker::{BrokerImage, Directory};
 use self::settings::{ConfigResource, SharedValues};
@@ -34,7 +35,6 @@ use crate::mirrors::Mirror;
 use crate::placement_control::{BalancerState, PlacementMode, ServiceState};
 use crate::record::MetadataRecord;
 use crate::safety::{ElectionState, Identity};
-use crate::shared_map::SharedMap;
 use crate::tiers::{self, TierGeneration};
 use crate::topology::state::Topology;
 

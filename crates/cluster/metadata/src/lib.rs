@@ -45,7 +45,6 @@ mod reused_offsets;
 pub mod round_trip;
 mod safety;
 mod shared_list;
-mod shared_map;
 mod shared_settings;
 mod tiers;
 mod topic_name;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use access::{Regex, Secret};
 use serde::{Deserialize, Serialize};
+use shared_map::SharedMap;
 
 use super::error::TopologyError;
 use super::model::Name;
 use crate::limits::{ARGUMENTS_BYTES_MAX, EXCHANGES_MAX};
-use crate::shared_map::SharedMap;
 
 /// A value, or its removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

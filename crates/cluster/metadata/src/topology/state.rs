@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use shared_map::SharedMap;
 
 use super::arguments::QueueArguments;
 use super::model::{
@@ -13,7 +14,6 @@ use super::model::{
 use super::parameters::{Parameter, Parameters};
 use super::policy::{effective_arguments, effective_definition};
 use crate::ids::TopicId;
-use crate::shared_map::SharedMap;
 
 /// A queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
