@@ -106,6 +106,12 @@ const TABLES: &[Table] = &[
         protocol_file: Some("crates/http/src/limits.rs"),
         shared_files: &[],
     },
+    Table {
+        title: "Users, ACLs, quotas and tokens",
+        peer: None,
+        protocol_file: Some("crates/base/access/src/limits.rs"),
+        shared_files: &[],
+    },
 ];
 
 /// Whether a file of limits belongs to one protocol or to a lower layer.

@@ -1,20 +1,24 @@
 //! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before
 //! allow.
 //!
-//! A decision looks only at the ACLs whose pattern covers the resource, and at the read denials of
-//! the topics that it holds copies of. Only the latter allocates.
+//! A decision looks only at the principal's ACLs whose pattern covers the resource, and at the read
+//! denials of the topics that it holds copies of. Only the latter allocates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::ops::Bound;
+use std::sync::Arc;
 
 use names::AclPattern;
 use serde::{Deserialize, Serialize};
+use shared_map::SharedMap;
 
 use crate::copies::{ANY_SOURCE, CopySources};
+use crate::limits::RECORD_OVERHEAD_BYTES;
 use crate::regex::Regex;
-use crate::resource::{AMQP_ACL_PREFIX, Action, COPIES_ACL_PREFIX, Resource, ResourceKind};
+use crate::resource::{
+    AMQP_ACL_PREFIX, Action, COPIES_ACL_PREFIX, NATS_ACL_PREFIX, Resource, ResourceKind,
+};
 
 /// The wildcard of ACLs. As a literal name it stands for every resource of a kind, and as a host
 /// for every host.
@@ -96,6 +100,11 @@ impl Acl {
             && self.kind == ResourceKind::Topic
             && matches!(self.action, Action::Read | Action::All)
             && !self.name.contains(['@', ':'])
+    }
+
+    /// At most what the ACL takes as a record of the metadata.
+    fn record_bytes(&self) -> usize {
+        RECORD_OVERHEAD_BYTES + self.name.len() + self.principal.len() + self.host.len()
     }
 
     /// Whether the ACL's pattern matches a resource name.
@@ -229,25 +238,30 @@ impl AclFilter {
     }
 }
 
-/// ACLs by resource name or by principal. No set is empty.
-type AclIndex = BTreeMap<String, BTreeSet<Acl>>;
+/// All indexes share one allocation for each ACL.
+type AclSet = SharedMap<Arc<Acl>, ()>;
 
-/// A set of ACLs.
+/// ACLs by resource name or by principal. No set is empty.
+type AclIndex = SharedMap<String, AclSet>;
+
+/// A set of ACLs. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acls {
     /// By kind, and by whether the name is a prefix.
     by_pattern: BTreeMap<(ResourceKind, bool), AclIndex>,
-    /// A second index, by principal, of the ACLs about MQTT topics and NATS subjects.
+    by_principal: AclIndex,
+    /// The ACLs about MQTT topics and NATS subjects.
     mqtt_nats_by_principal: AclIndex,
-    /// A second index, by principal, of the ACLs with AMQP patterns, each with its compiled
-    /// pattern.
-    amqp_by_principal: BTreeMap<String, BTreeMap<Acl, Regex>>,
+    /// The ACLs with AMQP patterns, each with its compiled pattern.
+    amqp_by_principal: SharedMap<String, SharedMap<Arc<Acl>, Regex>>,
     /// For each principal, the number of ACLs that deny it reading topics.
-    topic_read_denial_counts: BTreeMap<String, usize>,
+    topic_read_denial_counts: SharedMap<String, usize>,
     /// For each principal, the number of ACLs that deny it anything.
-    denial_counts: BTreeMap<String, usize>,
+    denial_counts: SharedMap<String, usize>,
     pub(crate) copy_sources: CopySources,
     count: usize,
+    /// The sum of [`Acl::record_bytes`].
+    bytes: usize,
 }
 
 impl Acls {
@@ -255,88 +269,78 @@ impl Acls {
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         self.by_pattern
             .values()
-            .flat_map(BTreeMap::values)
-            .flatten()
+            .flat_map(SharedMap::values)
+            .flat_map(members)
     }
 
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Adds an ACL to the set and to its per-principal indexes and counts. Adding a duplicate
     /// changes nothing.
     pub fn insert(&mut self, acl: Acl) {
-        if !acl.allows && !self.contains(&acl) {
-            *self.denial_counts.entry(acl.principal.clone()).or_default() += 1;
-        }
-        if acl.mqtt_filter().or(acl.nats_filter()).is_some() && !acl.is_prefix {
-            self.mqtt_nats_by_principal
-                .entry(acl.principal.clone())
-                .or_default()
-                .insert(acl.clone());
-        }
-        // A regex is compiled on first use.
-        if let Some((_, regex)) = acl.amqp_pattern().filter(|_| acl.allows && !acl.is_prefix) {
-            let principal_acls = self
-                .amqp_by_principal
-                .entry(acl.principal.clone())
-                .or_default();
-            principal_acls
-                .entry(acl.clone())
-                .or_insert_with(|| regex.to_owned().into());
+        if self.contains(&acl) {
+            return;
         }
 
+        let acl = Arc::new(acl);
+        let principal = &acl.principal;
         let by_name = self
             .by_pattern
             .entry((acl.kind, acl.is_prefix))
             .or_default();
-        let read_denied_principal = acl.denies_topic_read().then(|| acl.principal.clone());
-        if by_name.entry(acl.name.clone()).or_default().insert(acl) {
-            self.count += 1;
-            if let Some(principal) = read_denied_principal {
-                *self.topic_read_denial_counts.entry(principal).or_default() += 1;
-            }
+        by_name.insert_nested(&acl.name, acl.clone(), ());
+        self.by_principal.insert_nested(principal, acl.clone(), ());
+        if acl.mqtt_filter().or(acl.nats_filter()).is_some() && !acl.is_prefix {
+            self.mqtt_nats_by_principal
+                .insert_nested(principal, acl.clone(), ());
+        }
+        // A regex is compiled on first use.
+        if let Some((_, regex)) = acl.amqp_pattern().filter(|_| acl.allows && !acl.is_prefix) {
+            self.amqp_by_principal
+                .insert_nested(principal, acl.clone(), regex.to_owned().into());
+        }
+
+        self.count += 1;
+        self.bytes += acl.record_bytes();
+        if !acl.allows {
+            *self.denial_counts.get_or_insert_default(principal) += 1;
+        }
+        if acl.denies_topic_read() {
+            *self
+                .topic_read_denial_counts
+                .get_or_insert_default(principal) += 1;
         }
     }
 
     /// Removes an ACL from the set and from its indexes, if it is there.
     pub(crate) fn remove(&mut self, acl: &Acl) {
-        if let Some(acls) = self.amqp_by_principal.get_mut(&acl.principal)
-            && acls.remove(acl).is_some()
-            && acls.is_empty()
-        {
-            self.amqp_by_principal.remove(&acl.principal);
-        }
-
-        if let Some(acls) = self.mqtt_nats_by_principal.get_mut(&acl.principal)
-            && acls.remove(acl)
-            && acls.is_empty()
-        {
-            self.mqtt_nats_by_principal.remove(&acl.principal);
-        }
-
-        let Some(by_name) = self.by_pattern.get_mut(&(acl.kind, acl.is_prefix)) else {
-            return;
-        };
-        let Some(acls) = by_name.get_mut(&acl.name) else {
-            return;
-        };
-        if !acls.remove(acl) {
+        if !self.contains(acl) {
             return;
         }
 
-        self.count -= 1;
-        if !acl.allows {
-            decrement_count(&mut self.denial_counts, &acl.principal);
-        }
-        if acl.denies_topic_read() {
-            decrement_count(&mut self.topic_read_denial_counts, &acl.principal);
-        }
-
-        if acls.is_empty() {
-            by_name.remove(&acl.name);
+        let principal = &acl.principal;
+        if let Some(by_name) = self.by_pattern.get_mut(&(acl.kind, acl.is_prefix)) {
+            by_name.remove_nested(&acl.name, acl);
         }
         self.by_pattern.retain(|_, by_name| !by_name.is_empty());
+        self.by_principal.remove_nested(principal, acl);
+        self.mqtt_nats_by_principal.remove_nested(principal, acl);
+        self.amqp_by_principal.remove_nested(principal, acl);
+
+        self.count -= 1;
+        self.bytes -= acl.record_bytes();
+        if !acl.allows {
+            decrement_count(&mut self.denial_counts, principal);
+        }
+        if acl.denies_topic_read() {
+            decrement_count(&mut self.topic_read_denial_counts, principal);
+        }
     }
 
     /// Finds the ACL that decides whether a principal may perform an action on a resource. A deny
@@ -353,7 +357,7 @@ impl Acls {
         resource: Resource<'_>,
     ) -> Option<&Acl> {
         let applicable = self
-            .covering(resource)
+            .covering_for(principal, resource)
             .filter(|acl| acl.applies_to(principal, address, action));
         // An allow on `*` does not cover resources with other users' data: internal topics and push
         // notification apps. Retry and trace topics may hold copies from any topic. So `*` does not
@@ -391,7 +395,7 @@ impl Acls {
         action: Action,
         resource: Resource<'_>,
     ) -> Option<&Acl> {
-        self.covering(resource)
+        self.covering_for(principal, resource)
             .find(|acl| !acl.allows && acl.applies_to(principal, address, action))
     }
 
@@ -413,7 +417,7 @@ impl Acls {
             .into_iter()
             .find_map(|source| match source {
                 // The topic has too many sources to track, so a read denial on any topic counts.
-                ANY_SOURCE => self.iter().find(|acl| {
+                ANY_SOURCE => self.applying_to(principal).find(|acl| {
                     acl.denies_topic_read() && acl.applies_to(principal, address, Action::Read)
                 }),
                 _ => self.find_denial(principal, address, Action::Read, Resource::topic(source)),
@@ -440,7 +444,7 @@ impl Acls {
             && self
                 .find_denial(principal, address, Action::Read, resource)
                 .is_none()
-            && self.covering(resource).any(allows_read)
+            && self.covering_for(principal, resource).any(allows_read)
     }
 
     /// Whether an ACL on the pseudo-topic `@copies:TOPIC` lets a principal read the copied messages
@@ -454,12 +458,13 @@ impl Acls {
         topic: &str,
     ) -> bool {
         let name = format!("{COPIES_ACL_PREFIX}{topic}");
-        self.covering(Resource::topic(&name)).any(|acl| {
-            acl.allows
+        self.covering_for(principal, Resource::topic(&name))
+            .any(|acl| {
+                acl.allows
                 // An allow on `*` or on a shorter prefix grants no exemption.
                 && acl.name.starts_with(COPIES_ACL_PREFIX)
                 && acl.applies_to(principal, address, Action::Read)
-        })
+            })
     }
 
     /// Whether any ACL denies a principal anything.
@@ -468,6 +473,12 @@ impl Acls {
         [principal, EVERY_PRINCIPAL]
             .iter()
             .any(|principal| self.denial_counts.contains_key(*principal))
+    }
+
+    /// Whether any ACL denies anybody anything.
+    #[must_use]
+    pub fn has_any_denial(&self) -> bool {
+        !self.denial_counts.is_empty()
     }
 
     /// The source topics of each topic that holds copied messages.
@@ -582,16 +593,41 @@ impl Acls {
                 && acl.matches_host(address) == Some(true)
                 && (action == Action::Describe || matches_action_and_name())
         });
-        matching.map(|(acl, _)| acl)
+        matching.map(|(acl, _)| &**acl)
     }
 
     /// Whether the set has an ACL.
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
-        let by_name = self.by_pattern.get(&(acl.kind, acl.is_prefix));
-        by_name
-            .and_then(|by_name| by_name.get(&acl.name))
-            .is_some_and(|acls| acls.contains(acl))
+        self.set_with_pattern_of(acl)
+            .is_some_and(|acls| acls.contains_key(acl))
+    }
+
+    /// The ACLs that have the same resource pattern as `acl`.
+    pub(crate) fn with_pattern_of<'a>(
+        &'a self,
+        acl: &Acl,
+    ) -> impl Iterator<Item = &'a Acl> + use<'a> {
+        self.set_with_pattern_of(acl).into_iter().flat_map(members)
+    }
+
+    fn set_with_pattern_of(&self, acl: &Acl) -> Option<&AclSet> {
+        self.by_pattern
+            .get(&(acl.kind, acl.is_prefix))?
+            .get(&acl.name)
+    }
+
+    /// The ACLs that name exactly this principal.
+    pub(crate) fn naming<'a>(&'a self, principal: &str) -> impl Iterator<Item = &'a Acl> + use<'a> {
+        self.by_principal
+            .get(principal)
+            .into_iter()
+            .flat_map(members)
+    }
+
+    /// The ACLs that name this principal or `User:*`.
+    pub fn applying_to<'a>(&'a self, principal: &str) -> impl Iterator<Item = &'a Acl> + use<'a> {
+        self.naming(principal).chain(self.naming(EVERY_PRINCIPAL))
     }
 
     /// The ACLs with AMQP patterns that name a principal.
@@ -599,17 +635,18 @@ impl Acls {
         self.amqp_by_principal
             .get(principal)
             .into_iter()
-            .flat_map(BTreeMap::keys)
+            .flat_map(members)
     }
 
     /// Whether any NATS ACL, for any principal, covers a subject filter.
     #[must_use]
     pub fn any_covers_nats_filter(&self, filter: &str) -> bool {
-        let mut patterns = self
-            .mqtt_nats_by_principal
-            .values()
-            .flatten()
-            .filter_map(Acl::nats_filter);
+        let Some(literal) = self.by_pattern.get(&(ResourceKind::Topic, false)) else {
+            return false;
+        };
+        let mut patterns = literal
+            .iter_from(&|name| name.as_str() < NATS_ACL_PREFIX)
+            .map_while(|(name, _)| name.strip_prefix(NATS_ACL_PREFIX));
         patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
     }
 
@@ -626,7 +663,7 @@ impl Acls {
             .into_iter()
             .filter_map(|principal| self.mqtt_nats_by_principal.get(principal));
         let applicable = principal_acls
-            .flatten()
+            .flat_map(members)
             .filter(|acl| acl.applies_to(principal, address, action));
         first_deny_or_allow(applicable.filter(|acl| covers(acl)))
     }
@@ -647,11 +684,14 @@ impl Acls {
             let applies = |acl: &&Acl| {
                 principals.contains(&&*acl.principal) && [action, Action::All].contains(&acl.action)
             };
-            let topic_acls = || self.covering(Resource::topic(log_topic)).filter(applies);
+            let topic_acls = || {
+                self.covering_for(principal, Resource::topic(log_topic))
+                    .filter(applies)
+            };
             let principal_acls = principals
                 .into_iter()
                 .filter_map(|principal| self.mqtt_nats_by_principal.get(principal))
-                .flatten();
+                .flat_map(members);
             let mqtt_acls = principal_acls
                 .filter(|acl| acl.mqtt_filter().is_some())
                 .filter(applies);
@@ -691,7 +731,7 @@ impl Acls {
         action: Action,
         kind: ResourceKind,
     ) -> bool {
-        let mut allow_acls = self.iter().filter(|acl| {
+        let mut allow_acls = self.applying_to(principal).filter(|acl| {
             acl.kind == kind && acl.allows && acl.applies_to(principal, address, action)
         });
         allow_acls.any(|acl| {
@@ -710,6 +750,32 @@ impl Acls {
 
     /// All ACLs whose pattern covers the resource: by its literal name, by `*` or by a prefix.
     pub fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
+        self.covering_sets(resource).flat_map(members)
+    }
+
+    /// Those of [`Acls::covering`] that name this principal or `User:*`, in the same order. A whole
+    /// fleet of devices may have ACLs on one topic.
+    fn covering_for<'a>(
+        &'a self,
+        principal: &str,
+        resource: Resource<'_>,
+    ) -> impl Iterator<Item = &'a Acl> {
+        let principals = [
+            principal.min(EVERY_PRINCIPAL),
+            principal.max(EVERY_PRINCIPAL),
+        ];
+        self.covering_sets(resource).flat_map(move |acls| {
+            // The ACLs of one pattern are sorted by their principal first.
+            principals.into_iter().flat_map(move |principal| {
+                acls.iter_from(&|acl| acl.principal.as_str() < principal)
+                    .map(|(acl, ())| &**acl)
+                    .take_while(move |acl| acl.principal == principal)
+            })
+        })
+    }
+
+    /// The ACLs of each pattern that covers the resource.
+    fn covering_sets<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a AclSet> {
         // The second half of the key says whether the ACLs are prefixed.
         let literal = self.by_pattern.get(&(resource.kind, false));
         let prefixed = self.by_pattern.get(&(resource.kind, true));
@@ -717,12 +783,15 @@ impl Acls {
             .into_iter()
             .filter_map(move |name| literal?.get(name));
         let mut rest = resource.name;
-        literal_matches
-            .chain(std::iter::from_fn(move || {
-                next_prefix_match(prefixed?, &mut rest)
-            }))
-            .flatten()
+        literal_matches.chain(std::iter::from_fn(move || {
+            next_prefix_match(prefixed?, &mut rest)
+        }))
     }
+}
+
+/// The ACLs that are the keys of a map.
+fn members<V>(acls: &SharedMap<Arc<Acl>, V>) -> impl Iterator<Item = &Acl> {
+    acls.keys().map(|acl| &**acl)
 }
 
 /// Returns the first deny ACL, or else the first allow ACL.
@@ -738,9 +807,10 @@ fn first_deny_or_allow<'a>(acls: impl Iterator<Item = &'a Acl>) -> Option<&'a Ac
 }
 
 /// Lowers a principal's count by one, and removes the entry when it reaches zero.
-fn decrement_count(counts: &mut BTreeMap<String, usize>, principal: &str) {
-    if let Some((principal, count @ 2..)) = counts.remove_entry(principal) {
-        counts.insert(principal, count - 1);
+fn decrement_count(counts: &mut SharedMap<String, usize>, principal: &str) {
+    match counts.get_mut(principal) {
+        Some(count @ 2..) => *count -= 1,
+        _ => _ = counts.remove(principal),
     }
 }
 
@@ -752,11 +822,9 @@ fn user_of(principal: &str) -> &str {
 
 /// Returns the ACLs under the longest key that is a prefix of `rest`. Shortens `rest`, so that
 /// repeated calls return the ACLs of all matching prefixes, longest first.
-fn next_prefix_match<'a>(by_name: &'a AclIndex, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
+fn next_prefix_match<'a>(by_name: &'a AclIndex, rest: &mut &str) -> Option<&'a AclSet> {
     while !rest.is_empty() {
-        let (key, acls) = by_name
-            .range::<str, _>((Bound::Unbounded, Bound::Included(*rest)))
-            .next_back()?;
+        let (key, acls) = by_name.last_up_to(*rest)?;
         let common_len = key
             .bytes()
             .zip(rest.bytes())

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ADMIN_PASSWORDS_PER_NODE_MAX, FORMER_ADMIN_CREDENTIALS_MAX};
+use crate::policy::Credentials;
 use crate::scram::{Credential, ScramHash};
 
 /// A value of `admin.password` that a node has started with, or a former credential of its user.
@@ -109,7 +110,7 @@ impl AdminPasswords {
         user: &str,
         hash: ScramHash,
         new_credential: Option<&Credential>,
-        replaced: BTreeMap<ScramHash, Credential>,
+        replaced: &Credentials,
     ) {
         // Without any entry, this user is not the one that the setting manages.
         if !self.0.iter().any(|entry| entry.user == user) {
@@ -118,12 +119,12 @@ impl AdminPasswords {
 
         // Each hash gets its own entry, because a change covers one hash, and the hashes can have
         // different passwords.
-        for (replaced_hash, credential) in replaced {
-            if !self.is_from_setting(replaced_hash, &credential) {
+        for (&replaced_hash, credential) in replaced {
+            if !self.is_from_setting(replaced_hash, credential) {
                 self.record(AdminPassword {
                     node: None,
                     user: user.to_owned(),
-                    credentials: BTreeMap::from([(replaced_hash, credential)]),
+                    credentials: BTreeMap::from([(replaced_hash, credential.clone())]),
                     is_withdrawn: false,
                 });
             }

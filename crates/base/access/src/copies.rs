@@ -3,7 +3,9 @@
 //!
 //! A source is remembered by its name, until the topic with the copies is deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use shared_map::SharedMap;
 
 use crate::limits::COPY_SOURCES_MAX;
 
@@ -13,7 +15,7 @@ pub(crate) const ANY_SOURCE: &str = "*";
 /// The sources of each topic that holds copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopySources {
-    sources: BTreeMap<String, BTreeSet<String>>,
+    sources: SharedMap<String, BTreeSet<String>>,
 }
 
 impl CopySources {
@@ -61,7 +63,7 @@ impl CopySources {
             return;
         }
 
-        let sources = self.sources.entry(target.to_owned()).or_default();
+        let sources = self.sources.get_or_insert_default(&target.to_owned());
         if source == ANY_SOURCE || sources.len() == COPY_SOURCES_MAX {
             *sources = BTreeSet::from([ANY_SOURCE.to_owned()]);
         } else {

@@ -32,7 +32,9 @@ pub use administrators::AdministratorSettings;
 pub use copies::CopySources;
 pub use defect::{DEFAULT_ENTITY, PolicyMistake, principal_from_input};
 pub use login::{AuthMethod, Login, LoginEnded};
-pub use policy::{DelegationToken, PasswordVersion, Policy, PolicyChange, PolicyError};
+pub use policy::{
+    Credentials, DelegationToken, PasswordVersion, Policy, PolicyChange, PolicyError, PolicyLimit,
+};
 pub use principal::{ANONYMOUS, deleted_principal, principal_of};
 pub use quota::{EntityName, QuotaEntity, QuotaKind, Rate};
 pub use regex::Regex;

@@ -3,6 +3,7 @@
 //! [`Policy::check`] decides whether a change may be made. [`Policy::apply`] never fails.
 
 mod identity;
+mod size;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,13 +11,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use shared_map::SharedMap;
 
+pub use self::size::PolicyLimit;
 use crate::acl::{Acl, Acls};
 use crate::admin_passwords::{AdminPassword, AdminPasswords};
-use crate::limits::{
-    ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX,
-    RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
-};
+use crate::limits::{IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX, RENEWERS_MAX};
 use crate::principal::DELETED_SUFFIX;
 use crate::principal::principal_of;
 use crate::quota::{QuotaEntity, QuotaKind, Rate};
@@ -25,15 +25,20 @@ use crate::resource::{Action, Resource, ResourceKind};
 use crate::scram::{Credential, ScramHash};
 use crate::user_id::{Deletion, UserId};
 
+/// The credentials of one user.
+pub type Credentials = SharedMap<ScramHash, Credential>;
+
 /// Who may do what. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    users: Arc<BTreeMap<String, BTreeMap<ScramHash, Credential>>>,
-    password_versions: Arc<BTreeMap<String, PasswordVersion>>,
-    deletions: Arc<BTreeMap<String, Deletion>>,
+    users: SharedMap<String, Credentials>,
+    /// What `users` counts against [`PolicyLimit::Bytes`].
+    user_bytes: usize,
+    password_versions: SharedMap<String, PasswordVersion>,
+    deletions: SharedMap<String, Deletion>,
     acls: Arc<Acls>,
-    quotas: Arc<BTreeMap<QuotaEntity, BTreeMap<QuotaKind, Rate>>>,
-    tokens: Arc<BTreeMap<String, DelegationToken>>,
+    quotas: SharedMap<QuotaEntity, SharedMap<QuotaKind, Rate>>,
+    tokens: SharedMap<String, DelegationToken>,
     revoked_keys: Arc<BTreeMap<String, String>>,
     node_keys: Arc<BTreeMap<i32, String>>,
     is_secured: bool,
@@ -310,14 +315,14 @@ pub enum PolicyError {
     #[error("It does not exist.")]
     NotFound,
     /// The policy has as many entries of this kind as it may have.
-    #[error("The limit of {0} entries is reached; remove some first.")]
-    Full(usize),
+    #[error("The limit of {0} is reached; remove some first.")]
+    Full(PolicyLimit),
 }
 
 impl Policy {
     /// The credentials of each user.
     #[must_use]
-    pub fn users(&self) -> &BTreeMap<String, BTreeMap<ScramHash, Credential>> {
+    pub fn users(&self) -> &SharedMap<String, Credentials> {
         &self.users
     }
 
@@ -338,6 +343,20 @@ impl Policy {
         stored.or_else(|| self.users.contains_key(user).then(PasswordVersion::default))
     }
 
+    /// The names whose credentials, password version or latest deletion differ in `earlier`. A name
+    /// may repeat. The cost follows the changes, if this policy has grown out of that one.
+    pub fn users_changed_since<'a>(&'a self, earlier: &'a Policy) -> impl Iterator<Item = &'a str> {
+        let credentials = self.users.changed_keys(&earlier.users);
+        let versions = self
+            .password_versions
+            .changed_keys(&earlier.password_versions);
+        let deletions = self.deletions.changed_keys(&earlier.deletions);
+        credentials
+            .chain(versions)
+            .chain(deletions)
+            .map(String::as_str)
+    }
+
     /// Whether open sessions have to be checked again after the policy has changed from `earlier`
     /// to this one. False means that all of them are still valid.
     ///
@@ -345,24 +364,25 @@ impl Policy {
     /// or the deleted users or revoked certificate keys may have changed.
     #[must_use]
     pub fn may_end_sessions_of(&self, earlier: &Policy) -> bool {
-        // Clones of a policy share their unchanged maps, so equal pointers save the comparison.
-        let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
-            && Arc::ptr_eq(&self.password_versions, &earlier.password_versions))
-            || earlier
-                .users
-                .keys()
-                .all(|user| self.password_version(user) == earlier.password_version(user));
-        let is_not_shortened = |old_token: &DelegationToken| {
-            self.tokens
-                .get(&old_token.id)
-                .is_some_and(|token| token.expires_ms >= old_token.expires_ms)
+        let has_other_version = |user: &str| {
+            earlier.users.contains_key(user)
+                && self.password_version(user) != earlier.password_version(user)
         };
-        let keeps_tokens = Arc::ptr_eq(&self.tokens, &earlier.tokens)
-            || earlier.tokens.values().all(is_not_shortened);
-        let revocations_unchanged = Arc::ptr_eq(&self.deletions, &earlier.deletions)
+        let is_shortened = |id: &String| {
+            let expires_ms = |policy: &Policy| policy.tokens.get(id).map(|token| token.expires_ms);
+            match (expires_ms(earlier), expires_ms(self)) {
+                (Some(before_ms), Some(after_ms)) => after_ms < before_ms,
+                (Some(_), None) => true,
+                (None, _) => false,
+            }
+        };
+        let revocations_unchanged = self.deletions == earlier.deletions
             && Arc::ptr_eq(&self.revoked_keys, &earlier.revoked_keys);
         let has_revocations = !self.deletions.is_empty() || !self.revoked_keys.is_empty();
-        !keeps_users || !keeps_tokens || (has_revocations && !revocations_unchanged)
+
+        self.users_changed_since(earlier).any(has_other_version)
+            || self.tokens.changed_keys(&earlier.tokens).any(is_shortened)
+            || (has_revocations && !revocations_unchanged)
     }
 
     /// Whether a node of the cluster has ever demanded logins.
@@ -391,13 +411,13 @@ impl Policy {
 
     /// The quotas of each entity.
     #[must_use]
-    pub fn quotas(&self) -> &BTreeMap<QuotaEntity, BTreeMap<QuotaKind, Rate>> {
+    pub fn quotas(&self) -> &SharedMap<QuotaEntity, SharedMap<QuotaKind, Rate>> {
         &self.quotas
     }
 
     /// The delegation tokens by id. Some may have expired.
     #[must_use]
-    pub fn tokens(&self) -> &BTreeMap<String, DelegationToken> {
+    pub fn tokens(&self) -> &SharedMap<String, DelegationToken> {
         &self.tokens
     }
 
@@ -436,11 +456,11 @@ impl Policy {
     /// limits.
     pub fn check(&self, change: &PolicyChange) -> Result<(), PolicyError> {
         let ensure_exists = |exists: bool| exists.then_some(()).ok_or(PolicyError::NotFound);
-        let ensure_below_limit =
-            |count: usize, max| (count < max).then_some(()).ok_or(PolicyError::Full(max));
         match change {
             PolicyChange::AddAcl(acl) => {
-                check_acl(acl).and(ensure_below_limit(self.acls.count(), ACLS_MAX))
+                check_acl(acl)?;
+                PolicyLimit::Acls.ensure_above(self.acls.count())?;
+                PolicyLimit::Bytes.ensure_above(self.users_and_acls_bytes())
             }
             PolicyChange::RemoveAcl(_)
             | PolicyChange::MarkSecured
@@ -490,17 +510,17 @@ impl Policy {
                     "An imported hash cannot replace a password that was set here.",
                 )?;
                 // An entry that is only updated does not count against the limit.
-                ensure_below_limit(
-                    self.users.len() - usize::from(self.users.contains_key(user)),
-                    ENTRIES_MAX,
-                )
+                if self.users.contains_key(user) {
+                    return Ok(());
+                }
+                PolicyLimit::Users.ensure_above(self.users.len())?;
+                PolicyLimit::Bytes.ensure_above(self.users_and_acls_bytes())
             }
             PolicyChange::SetQuota { entity, kind, rate } => {
                 check_quota(entity, *kind, *rate)?;
-                ensure_below_limit(
-                    self.quotas.len() - usize::from(self.quotas.contains_key(entity)),
-                    ENTRIES_MAX,
-                )
+                let other_entities =
+                    self.quotas.len() - usize::from(self.quotas.contains_key(entity));
+                PolicyLimit::QuotaEntities.ensure_above(other_entities)
             }
             PolicyChange::AddToken(token) => {
                 ensure(
@@ -525,15 +545,15 @@ impl Policy {
                     .tokens
                     .values()
                     .filter(|other| other.requester == token.requester);
-                ensure_below_limit(requester_tokens.count(), TOKENS_PER_REQUESTER_MAX)
-                    .and(ensure_below_limit(self.tokens.len(), ENTRIES_MAX))
+                PolicyLimit::TokensPerRequester.ensure_above(requester_tokens.count())?;
+                PolicyLimit::Tokens.ensure_above(self.tokens.len())
             }
             PolicyChange::SetTokenExpiry { id, .. } => ensure_exists(self.tokens.contains_key(id)),
             PolicyChange::RevokeKey { id, subject } => {
                 check_revocation(id, subject)?;
                 let other_keys =
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
-                ensure_below_limit(other_keys, ENTRIES_MAX)
+                PolicyLimit::RevokedKeys.ensure_above(other_keys)
             }
             PolicyChange::SetBirth(..) | PolicyChange::SetDeletion(..) => Err(PolicyError::Value(
                 "Only the controller creates a user.".to_owned(),
@@ -553,41 +573,7 @@ impl Policy {
                 user,
                 hash,
                 credential,
-            } => {
-                let mut replaced = self.users.get(user).cloned().unwrap_or_default();
-                set_nested(
-                    Arc::make_mut(&mut self.users),
-                    user,
-                    *hash,
-                    credential.clone(),
-                );
-                // A SCRAM credential replaces a hash imported from another broker.
-                if credential.is_some() && *hash != ScramHash::Imported {
-                    set_nested(
-                        Arc::make_mut(&mut self.users),
-                        user,
-                        ScramHash::Imported,
-                        None,
-                    );
-                }
-                // The user's last credential is gone, so its sessions and tokens end too.
-                if !self.users.contains_key(user) {
-                    Arc::make_mut(&mut self.password_versions).remove(user);
-                    self.remove_tokens_of(user);
-                }
-
-                if let Some(current) = self.users.get(user) {
-                    replaced
-                        .retain(|key, old_credential| current.get(key) != Some(&*old_credential));
-                }
-                let admin_passwords = Arc::make_mut(&mut self.admin_passwords);
-                admin_passwords.record_credential_change(
-                    user,
-                    *hash,
-                    credential.as_ref(),
-                    replaced,
-                );
-            }
+            } => self.set_credential(user, *hash, credential.as_ref()),
             PolicyChange::RecordAdminPassword(admin_password) => {
                 Arc::make_mut(&mut self.admin_passwords).record(admin_password.clone());
             }
@@ -608,33 +594,30 @@ impl Policy {
             PolicyChange::RevokeKey { id, subject } => {
                 let keys = Arc::make_mut(&mut self.revoked_keys);
                 keys.entry(id.clone()).or_insert_with(|| subject.clone());
-                Arc::make_mut(&mut self.tokens)
+                self.tokens
                     .retain(|_, token| token.key_id() != Some(id.as_str()));
             }
             PolicyChange::AddCopy { source, target } => {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
             PolicyChange::SetBirth(user, birth) => {
-                Arc::make_mut(&mut self.password_versions)
-                    .entry(user.clone())
-                    .or_default()
-                    .birth = *birth;
+                self.password_versions.get_or_insert_default(user).birth = *birth;
             }
             PolicyChange::EndLogins(user, logins) => {
-                Arc::make_mut(&mut self.password_versions)
-                    .entry(user.clone())
-                    .or_default()
-                    .logins = *logins;
+                self.password_versions.get_or_insert_default(user).logins = *logins;
                 self.remove_tokens_of(user);
             }
             PolicyChange::SetQuota { entity, kind, rate } => {
-                set_nested(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
+                match rate {
+                    Some(rate) => self.quotas.insert_nested(entity, *kind, *rate),
+                    None => self.quotas.remove_nested(entity, kind),
+                };
             }
             PolicyChange::AddToken(token) => {
-                Arc::make_mut(&mut self.tokens).insert(token.id.clone(), token.clone());
+                self.tokens.insert(token.id.clone(), token.clone());
             }
             PolicyChange::SetTokenExpiry { id, expires_ms } => {
-                let tokens = Arc::make_mut(&mut self.tokens);
+                let tokens = &mut self.tokens;
                 if let (Some(token), Some(expires_ms)) = (tokens.remove(id), *expires_ms) {
                     tokens.insert(
                         id.clone(),
@@ -648,9 +631,39 @@ impl Policy {
         }
     }
 
+    /// Sets or removes one credential of a user.
+    fn set_credential(&mut self, user: &str, hash: ScramHash, credential: Option<&Credential>) {
+        let previous = self.users.get(user).cloned().unwrap_or_default();
+        let mut current = previous.clone();
+        if let Some(credential) = credential {
+            // A SCRAM credential replaces a hash imported from another broker.
+            current.remove(&ScramHash::Imported);
+            current.insert(hash, credential.clone());
+        } else {
+            current.remove(&hash);
+        }
+
+        self.user_bytes += size::user_bytes(user, &current);
+        self.user_bytes -= size::user_bytes(user, &previous);
+
+        let mut replaced = previous;
+        replaced.retain(|hash, old_credential| current.get(hash) != Some(old_credential));
+        Arc::make_mut(&mut self.admin_passwords)
+            .record_credential_change(user, hash, credential, &replaced);
+
+        if current.is_empty() {
+            // The user's last credential is gone, so its sessions and tokens end too.
+            self.users.remove(user);
+            self.password_versions.remove(user);
+            self.remove_tokens_of(user);
+        } else {
+            self.users.insert(user.to_owned(), current);
+        }
+    }
+
     fn remove_tokens_of(&mut self, user: &str) {
         let principal = principal_of(user);
-        Arc::make_mut(&mut self.tokens)
+        self.tokens
             .retain(|_, token| token.owner != principal && token.requester != principal);
     }
 
@@ -721,23 +734,6 @@ impl Policy {
             .chain(copy_sources)
             .chain(secured)
             .chain(admin_passwords)
-    }
-}
-
-/// Sets or removes a value in a map of maps, and leaves no empty map behind.
-fn set_nested<K: Ord + Clone, L: Ord, V>(
-    map: &mut BTreeMap<K, BTreeMap<L, V>>,
-    outer_key: &K,
-    inner_key: L,
-    value: Option<V>,
-) {
-    let inner_map = map.entry(outer_key.clone()).or_default();
-    match value {
-        Some(value) => inner_map.insert(inner_key, value),
-        None => inner_map.remove(&inner_key),
-    };
-    if inner_map.is_empty() {
-        map.remove(outer_key);
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) const SOURCE_WAIT: Duration = Duration::from_secs(15);
 /// A node of this cluster has so long to report its keys. The ACLs of the same round wait for that.
 pub(crate) const KEYS_WAIT: Duration = Duration::from_secs(3);
 /// A mirror copies no revocation once the cluster has so many. The rest of the list stays free for the cluster's own.
-pub(crate) const REVOKED_KEYS_MAX: usize = broker::access::limits::ENTRIES_MAX / 5 * 4;
+pub(crate) const REVOKED_KEYS_MAX: usize = broker::access::limits::REVOKED_KEYS_MAX / 5 * 4;
 /// A copy follows a trim of Kafka Streams so much later, when the offsets of its group have followed.
 pub(crate) const TRIM_DELAY: Duration = Duration::from_secs(30);
 /// A partition counts as waiting once a fetch has had no answer for so long.

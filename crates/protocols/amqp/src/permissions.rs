@@ -137,7 +137,6 @@ impl Permissions<'_> {
             acl.allows
                 && acl.amqp_pattern().is_none()
                 && acl.mqtt_filter().or(acl.nats_filter()).is_none()
-                && (acl.principal == principal || acl.principal == "User:*")
                 && matches!(
                     acl.action,
                     Action::All | Action::Read | Action::Write | Action::Create
@@ -157,7 +156,7 @@ impl Permissions<'_> {
                 .iter()
                 .any(|user| user == principal)
             || self.gateway.guard().is_auth_disabled()
-            || policy.acls().iter().any(is_ordinary_allow)
+            || policy.acls().applying_to(principal).any(is_ordinary_allow)
     }
 
     /// The ACL that denies purging the queue on a topic. Without one, reading includes purging, as

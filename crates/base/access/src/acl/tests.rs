@@ -1,5 +1,7 @@
 //! The index decides like a search through all rules, and the rules mean what they mean in Kafka.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -146,4 +148,28 @@ proptest! {
         texts.iter().for_each(|text| acls.remove(&rule(text)));
         prop_assert_eq!(acls, Acls::default());
     }
+}
+
+#[test]
+fn a_decision_finds_its_principal_among_the_many_of_one_topic() {
+    let acl_of = |principal: &str, text: &str| Acl {
+        principal: principal.to_owned(),
+        ..rule(text)
+    };
+    let mut acls = Acls::default();
+    for number in 0..500 {
+        acls.insert(acl_of(&format!("User:app{number}"), "-read fleet"));
+    }
+    assert_eq!(decide(&acls, Action::Read, "fleet"), None);
+
+    acls.insert(acl_of("User:app", "+read fleet"));
+    assert_eq!(decide(&acls, Action::Read, "fleet"), Some(true));
+    assert_eq!(
+        acls.covering_for("User:app", Resource::topic("fleet"))
+            .count(),
+        1
+    );
+
+    acls.insert(acl_of(EVERY_PRINCIPAL, "-read fleet"));
+    assert_eq!(decide(&acls, Action::Read, "fleet"), Some(false));
 }

@@ -4,12 +4,13 @@
 //! stores the ends of users instead. Each deletion gives the name a new [`UserId`], and closes it
 //! until an operator creates the next user with a password or an ACL.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use shared_map::SharedMap;
 
 use super::{Policy, PolicyChange, PolicyError, check_name, ensure};
 use crate::acl::{Acl, WILDCARD};
-use crate::limits::ENTRIES_MAX;
+use crate::limits::DELETIONS_MAX;
 use crate::principal::{ANONYMOUS, DELETED_SUFFIX, deleted_principal, principal_of};
 use crate::quota::{EntityName, QuotaEntity};
 use crate::user_id::{Deletion, UserId};
@@ -31,16 +32,14 @@ impl Policy {
 
     /// The latest deletion for each name.
     #[must_use]
-    pub fn deletions(&self) -> &BTreeMap<String, Deletion> {
+    pub fn deletions(&self) -> &SharedMap<String, Deletion> {
         &self.deletions
     }
 
     /// The ACLs that are removed when the user is deleted.
     pub fn acls_of(&self, user: &str) -> impl Iterator<Item = &Acl> {
-        let principal = (!is_wildcard_or_anonymous(user)).then(|| principal_of(user));
-        self.acls
-            .iter()
-            .filter(move |acl| Some(&acl.principal) == principal.as_ref())
+        let acls = (!is_wildcard_or_anonymous(user)).then(|| self.acls.naming(&principal_of(user)));
+        acls.into_iter().flatten()
     }
 
     /// Returns those ACLs of a user that have to survive its deletion. They are rewritten to the
@@ -52,11 +51,9 @@ impl Policy {
     #[must_use]
     pub fn acls_surviving_deletion(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
         let has_other_user = |acl: &Acl| {
-            self.acls.iter().any(|other| {
-                other.principal != acl.principal
-                    && (other.kind, &other.name, other.is_prefix)
-                        == (acl.kind, &acl.name, acl.is_prefix)
-            })
+            self.acls
+                .with_pattern_of(acl)
+                .any(|other| other.principal != acl.principal)
         };
         let surviving = self
             .acls_of(user)
@@ -79,10 +76,12 @@ impl Policy {
 
     /// The entities whose quotas are removed when the user is deleted.
     pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &QuotaEntity> {
-        let name = EntityName::Named(user.into());
-        self.quotas
-            .keys()
-            .filter(move |entity| entity.user.as_ref() == Some(&name))
+        // Entities are sorted by their user first.
+        let name = Some(EntityName::Named(user.into()));
+        let quotas = self.quotas.iter_from(&|entity| entity.user < name);
+        quotas
+            .map(|(entity, _)| entity)
+            .take_while(move |entity| entity.user == name)
     }
 
     /// Whether a password, an ACL, a quota or a delegation token names the user.
@@ -114,7 +113,7 @@ impl Policy {
             } => user,
             PolicyChange::AddAcl(acl) if acl.allows => acl.principal.strip_prefix("User:")?,
             PolicyChange::DeleteUser { user, .. } => {
-                if self.deletions.len() < ENTRIES_MAX || self.deletions.contains_key(user) {
+                if self.deletions.len() < DELETIONS_MAX || self.deletions.contains_key(user) {
                     return None;
                 }
                 let not_reused = self
@@ -156,12 +155,8 @@ impl Policy {
     /// `successor` is the id for the next user with the same name.
     pub(super) fn delete_user(&mut self, user: &str, at_ms: i64, successor: UserId) {
         let credentials = self.users.get(user).cloned().unwrap_or_default();
-        for hash in credentials.into_keys() {
-            self.apply(&PolicyChange::SetCredential {
-                user: user.to_owned(),
-                hash,
-                credential: None,
-            });
+        for hash in credentials.keys() {
+            self.set_credential(user, *hash, None);
         }
         // `*` and `ANONYMOUS` stand for many clients, so they lose only their password.
         if is_wildcard_or_anonymous(user) {
@@ -172,13 +167,13 @@ impl Policy {
             Arc::make_mut(&mut self.acls).remove(&acl);
         }
         for entity in Vec::from_iter(self.quota_entities_of(user).cloned()) {
-            Arc::make_mut(&mut self.quotas).remove(&entity);
+            self.quotas.remove(&entity);
         }
 
         // Tokens that the user may only renew go too, because a renewer could read a token's
         // secret.
         let principal = principal_of(user);
-        Arc::make_mut(&mut self.tokens).retain(|_, token| !token.belongs_to(&principal));
+        self.tokens.retain(|_, token| !token.belongs_to(&principal));
 
         // The clock of the deleting node may be behind that of an earlier deletion.
         let at_ms = self
@@ -197,10 +192,9 @@ impl Policy {
 
     /// Stores the tombstone of a deleted user, or removes it for `None`.
     pub(super) fn set_deletion(&mut self, user: &str, deletion: Option<Deletion>) {
-        let deletions = Arc::make_mut(&mut self.deletions);
         match deletion {
-            Some(deletion) => deletions.insert(user.to_owned(), deletion),
-            None => deletions.remove(user),
+            Some(deletion) => self.deletions.insert(user.to_owned(), deletion),
+            None => self.deletions.remove(user),
         };
     }
 }

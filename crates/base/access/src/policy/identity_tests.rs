@@ -147,7 +147,7 @@ fn acls_and_quotas_end_with_their_user_but_not_with_its_password() {
 #[test]
 fn the_oldest_unused_name_makes_room_for_a_deletion() {
     let mut policy = Policy::default();
-    for at_ms in (0..).take(ENTRIES_MAX) {
+    for at_ms in (0..).take(crate::limits::DELETIONS_MAX) {
         let deletion = Deletion {
             at_ms,
             successor: UserId(1),

@@ -150,3 +150,77 @@ fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
     policy.to_changes().for_each(|it| copy.apply(&it));
     assert_eq!(copy, policy);
 }
+
+fn set_credential(user: &str, hash: ScramHash, salt: &[u8]) -> PolicyChange {
+    PolicyChange::SetCredential {
+        user: user.to_owned(),
+        hash,
+        credential: Some(Credential::new(
+            hash,
+            &crate::Secret::new("salted"),
+            salt,
+            4_096,
+        )),
+    }
+}
+
+fn read_acl(user: &str, topic: &str) -> Acl {
+    Acl::allowing(&principal_of(user), Action::Read, Resource::topic(topic))
+}
+
+#[test]
+fn a_change_of_a_user_or_an_acl_leaves_the_others_shared() {
+    let mut before = Policy::default();
+    for user in (0..2_000).map(|number| format!("device{number}")) {
+        before.apply(&set_credential(&user, ScramHash::Sha256, b"salt"));
+        before.apply(&PolicyChange::AddAcl(read_acl(&user, "fleet")));
+    }
+
+    let mut after = before.clone();
+    after.apply(&set_credential("device1x", ScramHash::Sha256, b"salt"));
+    after.apply(&PolicyChange::AddAcl(read_acl("device1x", "fleet")));
+
+    let copied_users = before
+        .users()
+        .keys()
+        .zip(after.users().keys().filter(|user| *user != "device1x"))
+        .filter(|(old, new)| !std::ptr::eq(*old, *new))
+        .count();
+    assert!(copied_users < 100, "{copied_users} users were copied");
+    let mut acls = before.acls().iter().zip(
+        after
+            .acls()
+            .iter()
+            .filter(|acl| acl.principal != "User:device1x"),
+    );
+    assert!(acls.all(|(old, new)| std::ptr::eq(old, new)));
+
+    assert_eq!(
+        Vec::from_iter(after.users_changed_since(&before)),
+        ["device1x"]
+    );
+    assert!(!after.may_end_sessions_of(&before));
+    assert!(before.may_end_sessions_of(&after));
+}
+
+#[test]
+fn a_full_policy_names_its_limit_and_still_takes_a_new_password() {
+    let mut policy = Policy::default();
+    policy.apply(&set_credential("ann", ScramHash::Sha256, b"salt"));
+    // Only `check` limits the length of a name.
+    let large = read_acl("ann", &"x".repeat(crate::limits::USERS_AND_ACLS_BYTES_MAX));
+    policy.apply(&PolicyChange::AddAcl(large.clone()));
+
+    let new_user = set_credential("bob", ScramHash::Sha256, b"salt");
+    for change in [&new_user, &PolicyChange::AddAcl(read_acl("ann", "news"))] {
+        let message = policy.check(change).unwrap_err().to_string();
+        assert!(message.contains("bytes of users and ACLs"), "{message}");
+    }
+    assert_eq!(
+        policy.check(&set_credential("ann", ScramHash::Sha512, b"other")),
+        Ok(())
+    );
+
+    policy.apply(&PolicyChange::RemoveAcl(large));
+    assert_eq!(policy.check(&new_user), Ok(()));
+}

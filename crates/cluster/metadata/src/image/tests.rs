@@ -348,3 +348,37 @@ fn records_that_do_not_fit_are_refused() {
         assert!(error.contains("at version 1"), "{error}");
     }
 }
+
+#[test]
+fn users_and_acls_take_no_more_of_a_snapshot_than_their_limit_counts() {
+    use access::{Acl, Action, PolicyChange, Resource};
+
+    use crate::files::entry::records_len;
+
+    let user = "d".repeat(500);
+    let acl = Acl::allowing(
+        &format!("User:{user}"),
+        Action::Read,
+        Resource::topic(&user),
+    );
+    let mut changes = PolicyChange::set_password(&user, "secret", [7; 200]);
+    changes.extend([
+        PolicyChange::SetBirth(user.clone(), u64::MAX),
+        PolicyChange::EndLogins(user, u64::MAX),
+        PolicyChange::AddAcl(acl),
+    ]);
+    let records = Vec::from_iter(
+        changes
+            .into_iter()
+            .map(Box::new)
+            .map(MetadataRecord::Policy),
+    );
+    let (image, _) = Image::default().apply(&records);
+
+    let bytes = records_len(&image.to_records()) - records_len(&Image::default().to_records());
+    let counted = image.policy().users_and_acls_bytes();
+    assert!(
+        (bytes..bytes + 100).contains(&counted),
+        "{counted} for {bytes}"
+    );
+}

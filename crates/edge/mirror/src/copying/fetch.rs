@@ -136,7 +136,7 @@ pub(super) async fn fetch_and_append(
     if let Some(mirror) = mirror
         && has_records
         && mirror.choice.acls
-        && image.policy().acls().iter().any(|acl| !acl.allows)
+        && image.policy().acls().has_any_denial()
         && let Err(problem) = copy_sources::sync_copy_sources(&mirrors, mirror, &connection).await
     {
         workers.iter_mut().for_each(|worker| worker.fail(&problem));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use broker::access::{PasswordVersion, Policy, UserId};
+use broker::access::{PasswordVersion, Policy, UserId, principal_of};
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, OWNER, decode_with_trailer};
@@ -133,20 +133,28 @@ impl SessionOwners {
         let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else {
             return;
         };
-        let previous_policy = self.checked_policy.replace(policy.clone());
-        if previous_policy.is_some_and(|previous| Arc::ptr_eq(&previous, &policy)) {
-            return;
-        }
+        let principals: BTreeSet<Box<str>> = match self.checked_policy.replace(policy.clone()) {
+            Some(previous) if Arc::ptr_eq(&previous, &policy) => return,
+            Some(previous) => policy
+                .users_changed_since(&previous)
+                .map(|user| principal_of(user).into_boxed_str())
+                .filter(|principal| {
+                    self.stored.contains_key(principal) || self.count(principal) > 0
+                })
+                .collect(),
+            None => self
+                .stored
+                .keys()
+                .chain(self.session_counts.keys())
+                .cloned()
+                .collect(),
+        };
 
-        // A user without a stored record has the default account.
-        let unstored = self
-            .session_counts
-            .keys()
-            .filter(|user| !self.stored.contains_key(*user));
-        for principal in Vec::from_iter(self.stored.keys().chain(unstored).cloned()) {
+        for principal in principals {
             let Some(current) = self.current(&principal) else {
                 continue;
             };
+            // A user without a stored record has the default account.
             let stored_account = self.stored.get(&principal).copied().unwrap_or_default();
             if stored_account.is_ended_by(current) {
                 self.deleted.insert(principal);
