@@ -28,7 +28,7 @@ pub(crate) fn encode(entry: &Entry, bytes: &mut Vec<u8>) {
         EntryPayload::Normal(batch) => {
             bytes.push(RECORDS);
             bytes.extend(batch.base_version.to_be_bytes());
-            put_records(&batch.records, bytes);
+            bytes.extend_from_slice(batch.encoded_records());
         }
         EntryPayload::Membership(voters) => {
             bytes.push(VOTERS);

@@ -17,7 +17,6 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
-use super::entry::records_len;
 use super::recovery::RecoveredLog;
 use super::segment::{self, RollReason};
 use super::writer::{Frame, Writer, WriterCommand};
@@ -171,7 +170,7 @@ impl RaftLogReader<Types> for LogStore {
         let fitting = entries.iter().take_while(|entry| {
             let fits = bytes < MESSAGE_BYTES;
             if let EntryPayload::Normal(batch) = &entry.payload {
-                bytes += records_len(&batch.records);
+                bytes += batch.encoded_records().len();
             }
             fits
         });

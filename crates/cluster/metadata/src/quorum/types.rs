@@ -1,13 +1,14 @@
 //! The type parameters for openraft. Types that end up in files are our own.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use openraft::impls::leader_id_adv;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
+use crate::files::entry::put_records;
 use crate::ids::NodeId;
 use crate::record::MetadataRecord;
 
@@ -50,6 +51,7 @@ pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
     pub(crate) proposed: ProposedFlag,
+    encoded: EncodedRecords,
 }
 
 impl Batch {
@@ -58,9 +60,40 @@ impl Batch {
             base_version: base,
             records,
             proposed: ProposedFlag::default(),
+            encoded: EncodedRecords::default(),
         }
     }
+
+    /// The records as [`put_records`] writes them. All clones share one encoding, because the
+    /// leader sends an entry again and again to a node that is down.
+    pub(crate) fn encoded_records(&self) -> &[u8] {
+        self.encoded.0.get_or_init(|| {
+            let mut bytes = Vec::new();
+            put_records(&self.records, &mut bytes);
+            bytes.into()
+        })
+    }
 }
+
+/// The encoding of a batch's records, once it has been needed. It can hold credentials, so it is
+/// never shown.
+#[derive(Clone, Default)]
+struct EncodedRecords(Arc<OnceLock<Box<[u8]>>>);
+
+impl fmt::Debug for EncodedRecords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("EncodedRecords").finish_non_exhaustive()
+    }
+}
+
+/// It only repeats the records.
+impl PartialEq for EncodedRecords {
+    fn eq(&self, _: &EncodedRecords) -> bool {
+        true
+    }
+}
+
+impl Eq for EncodedRecords {}
 
 /// For openraft's log. It leaves out the records, which can hold credentials.
 impl fmt::Display for Batch {

@@ -179,3 +179,23 @@ async fn nothing_is_written_or_published_while_idle() {
     assert_eq!(test_dir.segment(1), before);
     quorum.shutdown().await;
 }
+
+#[test]
+fn an_entry_is_encoded_once_however_often_it_is_sent() {
+    let frame_of = |batch: Batch| {
+        crate::files::segment::encode_frame(&[types::Entry {
+            log_id: types::log_id(1, crate::NodeId(1), 1),
+            payload: openraft::EntryPayload::Normal(batch),
+        }])
+    };
+    let record = crate::MetadataRecord::Feature {
+        name: "f".to_owned(),
+        level: 1,
+    };
+    let batch = Batch::new(0, Arc::new(vec![record]));
+
+    // A second encoding would show, because this clone has lost its records.
+    let mut retry = batch.clone();
+    retry.records = Arc::default();
+    assert_eq!(frame_of(batch), frame_of(retry));
+}
