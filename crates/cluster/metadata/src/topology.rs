@@ -6,11 +6,13 @@
 //!
 //! Invariants:
 //! - both ends of a binding exist, and `by_target` has the same bindings as `bindings`;
+//! - `by_header` has the bindings of all exchanges that route by headers;
 //! - the topic of a queue exists, and no other queue has it;
 //! - each queue and exchange knows the policies that apply to it.
 
 pub(crate) mod arguments;
 pub(crate) mod error;
+mod header_index;
 pub(crate) mod model;
 pub mod naming;
 mod parameters;

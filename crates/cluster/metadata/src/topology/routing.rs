@@ -8,6 +8,7 @@ use std::sync::Arc;
 use fields::{Properties, Table, Value};
 use records::crc::crc32c_parts;
 
+use super::header_index::Conditions;
 use super::model::{
     Binding, DEFAULT_HOST, Exchange, ExchangeType, Name, SHARED_EXCHANGE, Target, parse_table,
 };
@@ -146,14 +147,14 @@ impl Topology {
                 .iter()
                 .for_each(|key| self.for_each_matching_pattern(&exchange.name, key, on_match)),
             ExchangeType::Fanout => bindings().for_each(|binding| on_match(binding)),
-            ExchangeType::Headers => bindings()
-                .filter(|binding| {
-                    matches_headers(
-                        parse_table(&binding.arguments),
-                        message.properties.headers.unwrap_or_default(),
-                    )
-                })
-                .for_each(|binding| on_match(binding)),
+            ExchangeType::Headers => {
+                let headers = message.properties.headers.unwrap_or_default();
+                for binding in self.by_header.candidates(&exchange.name, headers) {
+                    if Conditions::of(binding).are_met_by(headers) {
+                        on_match(binding);
+                    }
+                }
+            }
         }
     }
 
@@ -274,28 +275,4 @@ fn rendezvous_score(binding: &Binding, hash: u32) -> f64 {
 /// The weight of a binding at a consistent-hash exchange: its key, if that is a positive integer.
 pub(super) fn weight_of(key: &str) -> Option<u32> {
     key.parse().ok().filter(|weight| *weight > 0)
-}
-
-/// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of
-/// them or any, as `x-match` says. A void argument asks only for the presence of a header.
-fn matches_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
-    let mode = arguments
-        .get("x-match")
-        .and_then(Value::as_text)
-        .unwrap_or("all");
-    // As in RabbitMQ, arguments that begin with `x-` count only in the modes `all-with-x` and
-    // `any-with-x`.
-    let mut conditions = arguments.filter(|(name, _)| {
-        *name != b"x-match" && (mode.ends_with("-with-x") || !name.starts_with(b"x-"))
-    });
-    let is_satisfied = |(name, value): (&[u8], Value<'_>)| {
-        { headers }.any(|(header, header_value)| {
-            header == name && (value == Value::Void || value == header_value)
-        })
-    };
-    if mode.starts_with("any") {
-        conditions.any(is_satisfied)
-    } else {
-        conditions.all(is_satisfied)
-    }
 }

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use shared_map::SharedMap;
 
 use super::arguments::QueueArguments;
+use super::header_index::HeaderIndex;
 use super::model::{
-    Author, Binding, DEFAULT_HOST, Exchange, Name, PREDECLARED, Policy, QueueDeclaration, Route,
-    Target, parse_table,
+    Author, Binding, DEFAULT_HOST, Exchange, ExchangeType, Name, PREDECLARED, Policy,
+    QueueDeclaration, Route, Target, parse_table,
 };
 use super::parameters::{Parameter, Parameters};
 use super::policy::{effective_arguments, effective_definition};
@@ -128,6 +129,7 @@ pub struct Topology {
     by_topic: SharedMap<TopicId, Name>,
     pub(super) bindings: SharedMap<Arc<Binding>, ()>,
     by_target: SharedMap<(Arc<str>, Target, Arc<Binding>), ()>,
+    pub(super) by_header: HeaderIndex,
     pub(super) policies: SharedMap<Name, Arc<Policy>>,
     pub(super) operator_policies: SharedMap<Name, Arc<Policy>>,
     parameters: Parameters,
@@ -146,6 +148,7 @@ impl Default for Topology {
             by_topic: SharedMap::default(),
             bindings: SharedMap::default(),
             by_target: SharedMap::default(),
+            by_header: HeaderIndex::default(),
             policies: SharedMap::default(),
             operator_policies: SharedMap::default(),
             parameters: Parameters::default(),
@@ -500,7 +503,13 @@ impl Topology {
                     ),
                     (),
                 );
-                self.bindings.insert(binding, ());
+                let is_new = self.bindings.insert(binding.clone(), ()).is_none();
+                let source = self.exchanges.get(&binding.source);
+                if is_new
+                    && source.is_some_and(|source| source.routing_type() == ExchangeType::Headers)
+                {
+                    self.by_header.insert(&binding);
+                }
             }
             Change::Unbind(binding) => {
                 let unused_exchanges = self.unbind(vec![Arc::new(binding.clone())]);
@@ -546,6 +555,7 @@ impl Topology {
                 .remove(&Route::Binding(Binding::clone(&binding)));
             self.by_target
                 .remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
+            self.by_header.remove(&binding);
             if self.bindings.remove(&binding).is_some()
                 && self
                     .exchanges

@@ -391,3 +391,119 @@ fn the_limit_on_bytes_of_a_stream_queue_drops_nothing_from_its_head() {
         QueueArguments::read(&declared("log", &[kind, ("x-message-ttl", Value::long(1))])).is_err()
     );
 }
+
+fn table_of(pairs: &[(&str, Value<'_>)]) -> Vec<u8> {
+    let mut table = TableBuilder::default();
+    for (name, value) in pairs {
+        table.put(name, *value);
+    }
+    table.table().normalized()
+}
+
+fn headers_binding(queue: &str, arguments: &[(&str, Value<'_>)]) -> Binding {
+    Binding {
+        source: Name::new("/", "amq.headers"),
+        key: "".into(),
+        target: Target::Queue(queue.into()),
+        arguments: table_of(arguments).into(),
+    }
+}
+
+#[test]
+fn a_headers_exchange_finds_the_bindings_that_a_search_of_all_finds() {
+    let values = [
+        None,
+        Some(Value::Void),
+        Some(Value::text("1")),
+        Some(Value::Bytes(b"1")),
+        Some(Value::long(1)),
+        Some(Value::Integer(1, b'b')),
+        Some(Value::Bool(true)),
+    ];
+    let mut tables = Vec::new();
+    for first in values {
+        for second in values {
+            let pairs = [("a", first), ("x-b", second)].into_iter();
+            tables.push(Vec::from_iter(
+                pairs.filter_map(|(name, value)| Some((name, value?))),
+            ));
+        }
+    }
+    let names = Vec::from_iter((0..20).map(|number| format!("n{number}")));
+    tables.push(
+        names
+            .iter()
+            .map(|name| (name.as_str(), Value::long(1)))
+            .collect(),
+    );
+
+    let mut topology = Topology::default();
+    for mode in ["all", "any", "all-with-x", "any-with-x"] {
+        for table in &tables {
+            let arguments = [&[("x-match", Value::text(mode))], &table[..]].concat();
+            let queue = topology.bindings.len().to_string();
+            add_queue(&mut topology, &queue);
+            topology.apply(&Change::Bind(headers_binding(&queue, &arguments)));
+        }
+    }
+    for binding in Vec::from_iter(topology.bindings().step_by(5).cloned()) {
+        topology.apply(&Change::Unbind((*binding).clone()));
+    }
+
+    let exchange = topology.exchange("/", "amq.headers").unwrap();
+    for table in &tables {
+        let mut headers = TableBuilder::default();
+        for (name, value) in table {
+            headers.put(name, *value);
+        }
+        let properties = Properties {
+            headers: Some(headers.table()),
+            ..Properties::default()
+        };
+        let message = Envelope {
+            keys: &[""],
+            properties: &properties,
+        };
+
+        let queues = topology.route(exchange, message, &|_| true);
+        let mut found = Vec::from_iter(
+            queues
+                .iter()
+                .map(|queue| Target::Queue(queue.declaration.name.local.clone())),
+        );
+        found.sort();
+        let matching = topology
+            .bindings()
+            .filter(|binding| header_index::Conditions::of(binding).are_met_by(headers.table()));
+        assert_eq!(
+            found,
+            Vec::from_iter(matching.map(|binding| binding.target.clone())),
+            "{table:?}"
+        );
+    }
+}
+
+#[test]
+fn a_message_tries_only_a_few_of_many_bindings_that_share_a_header() {
+    let pairs = |customer| {
+        [
+            ("area", Value::text("shop")),
+            ("customer", Value::long(customer)),
+        ]
+    };
+    let mut topology = Topology::default();
+    add_queue(&mut topology, "orders");
+    for customer in 0..1_000 {
+        topology.apply(&Change::Bind(headers_binding("orders", &pairs(customer))));
+    }
+
+    let source = Name::new("/", "amq.headers");
+    let headers = table_of(&pairs(500));
+    assert_eq!(
+        topology
+            .by_header
+            .candidates(&source, parse_table(&headers))
+            .len(),
+        2
+    );
+}
