@@ -29,8 +29,10 @@ pub(crate) struct Actor {
     pub has_lost_session: bool,
     /// Reminders that have failed, each with the time of its next attempt.
     pub reminder_retries: Vec<(String, i64)>,
-    /// The worker and the session under which `ActorShard::actors_by_connection` lists the actor.
-    pub indexed_connections: [Option<Peer>; 2],
+    /// The worker under which `ActorShard::actors_by_worker` lists the actor.
+    pub indexed_worker: Option<Peer>,
+    /// The session under which `ActorShard::actors_by_session` lists the actor.
+    pub indexed_session: Option<Peer>,
     /// The time of its entry among the shard's timers. It may be too early.
     pub timer_ms: Option<i64>,
 }

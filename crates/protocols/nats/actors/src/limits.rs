@@ -32,5 +32,7 @@ pub(crate) const SUSPECT_MS: i64 = 60_000; // internal
 pub(crate) const ATTEMPTS_MAX: u8 = 4; // internal
 /// The timers of one tick, which holds up the shard's calls.
 pub(crate) const TIMERS_PER_TICK_MAX: usize = 512; // internal
+/// The actors and reminders of departed workers that one step cleans up.
+pub(crate) const CLEANUPS_PER_STEP_MAX: usize = 512; // internal
 /// About what an entry takes beside its bytes.
 pub(crate) const ENTRY_BYTES: usize = 160; // internal

@@ -4,16 +4,18 @@
 //! That starts its next work, and sets its timer. An actor without work, activation and reminder
 //! has no entry.
 
+mod disconnects;
 mod scheduling;
 
 use deadlines::Deadlines;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 use share::UsageByOwner;
 use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
+use self::disconnects::{ActorsByConnection, Departures};
 use crate::actor::{Actor, QueuedCall, RunningWork, Work};
 use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
@@ -34,8 +36,9 @@ pub struct ActorShard {
     timers: Deadlines<i64, ActorId>,
     reminder_windows: ReminderWindows,
     last_sequence: i64,
-    /// The actors of each worker and of each session.
-    actors_by_connection: HashMap<Peer, HashSet<ActorId>>,
+    actors_by_worker: ActorsByConnection,
+    actors_by_session: ActorsByConnection,
+    departures: Departures,
     mailbox_bytes: MemoryUsage,
     /// How many actors each user's calls have created.
     actors_per_creator: UsageByOwner,
@@ -129,17 +132,20 @@ impl ActorShard {
             .iter()
             .filter(move |(id, _)| id.service() == service)
             .filter_map(|(id, actor)| {
+                let activation = actor
+                    .activation
+                    .filter(|activation| !self.departures.has_ended(*activation))?;
                 Some((
                     id.key(),
-                    actor.activation?.worker,
+                    activation.worker,
                     actor.mailbox.len() + usize::from(actor.running.is_some()),
                 ))
             })
     }
 
     /// In how many milliseconds [`ActorShard::tick`] has something to do: schedule the replayed
-    /// reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or
-    /// if the stored states are unreadable.
+    /// reminders, clean up after a worker, fire an actor's timer, or expire a stored reply. `None`
+    /// if nothing is ahead, or if the stored states are unreadable.
     #[must_use]
     pub fn next_tick_delay_ms(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
         if self.store.is_unreadable {
@@ -147,7 +153,7 @@ impl ActorShard {
         }
 
         let delays = [
-            (!self.has_scheduled_reminders).then_some(0),
+            (!self.has_scheduled_reminders || !self.departures.is_empty()).then_some(0),
             self.timers
                 .first()
                 .map(|(due_ms, _)| due_ms.saturating_sub(now_ms)),
@@ -311,44 +317,9 @@ impl ActorShard {
         self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles the closed connections, for which `is_gone` returns true.
-    ///
-    /// If one was a worker, its actors are deactivated, and the reminders (stored timers) that were
-    /// queued for it look for another worker. If one was a caller, the actors that exist only for
-    /// its session end.
-    pub fn handle_disconnects(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
-        let has_lost_worker = |actor: &Actor| {
-            actor
-                .activation
-                .is_some_and(|activation| is_gone(activation.worker))
-        };
-        let affected_ids = self
-            .actors_by_connection
-            .iter()
-            .filter(|(peer, _)| is_gone(**peer))
-            .flat_map(|(_, ids)| ids);
-        for id in Vec::from_iter(affected_ids.cloned()) {
-            let (id, mut actor) = self.take_actor(&id);
-            actor.has_lost_session |= actor.session.is_some_and(&is_gone);
-            if has_lost_worker(&actor) {
-                self.abort_activation(
-                    &id,
-                    &mut actor,
-                    "The worker has left during the call.",
-                    turn,
-                );
-            }
-            self.advance_actor(id, actor, turn);
-        }
-
-        for (id, reminder_name) in self.reminder_windows.remove_workers(&is_gone) {
-            self.resume_reminder(&id, &reminder_name, turn);
-        }
-    }
-
     /// Fires the actors' timers that are due: fails calls that have timed out, starts reminders,
-    /// and deactivates idle actors. Also expires stored replies. The work of one tick is limited,
-    /// so more may be due afterwards.
+    /// and deactivates idle actors. Also expires stored replies, and cleans up after the workers
+    /// that have left. The work of one tick is limited, so more may be due afterwards.
     pub fn tick(&mut self, turn: &mut Turn<'_>) {
         // The response to a reminder could replace a state that this node has not read.
         if self.store.is_unreadable {
@@ -369,6 +340,7 @@ impl ActorShard {
             }
         }
 
+        self.clean_up_after_workers(turn);
         for _ in 0..TIMERS_PER_TICK_MAX {
             let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else {
                 break;

@@ -1,5 +1,6 @@
 //! A shard with scripted workers, and under random schedules.
 
+mod departures;
 mod shares;
 
 use std::collections::BTreeSet;

@@ -23,6 +23,13 @@ impl ActorShard {
     /// have waited too long, starts the next call or reminder if nothing runs, and deactivates the
     /// actor if it is idle.
     pub(super) fn advance_actor(&mut self, id: ActorId, mut actor: Actor, turn: &mut Turn<'_>) {
+        if actor
+            .activation
+            .is_some_and(|activation| self.departures.has_ended(activation))
+        {
+            self.deactivate(&id, &mut actor, &mut turn.effects);
+        }
+
         let options = turn.registry.service_options(id.service());
         // If the service is no longer declared, all its waiting calls fail.
         let is_expired = |queued: &mut QueuedCall| {
@@ -292,47 +299,16 @@ impl ActorShard {
         } else {
             None
         };
-        let connections = [
-            actor.activation.map(|activation| activation.worker),
-            session,
-        ];
-        self.update_connection_index(
-            &id,
-            std::mem::replace(&mut actor.indexed_connections, connections),
-            connections,
-        );
+        let worker = actor.activation.map(|activation| activation.worker);
+        self.actors_by_worker
+            .relist(&id, &mut actor.indexed_worker, worker);
+        self.actors_by_session
+            .relist(&id, &mut actor.indexed_session, session);
+
         if due_ms.is_some() {
             self.actors.insert(id, actor);
         } else if let Some(creator) = &actor.creator {
             self.actors_per_creator.remove(quota_user(creator), 1);
-        }
-    }
-
-    /// Moves an actor in the index by connection, from the worker and session in `before` to those
-    /// in `after`.
-    fn update_connection_index(
-        &mut self,
-        id: &ActorId,
-        before: [Option<Peer>; 2],
-        after: [Option<Peer>; 2],
-    ) {
-        if before == after {
-            return;
-        }
-        for peer in before.into_iter().flatten() {
-            let Some(ids) = self.actors_by_connection.get_mut(&peer) else {
-                continue;
-            };
-            let was_listed = ids.remove(id);
-            if was_listed && ids.is_empty() {
-                self.actors_by_connection.remove(&peer);
-            }
-        }
-        for peer in after.into_iter().flatten() {
-            self.actors_by_connection
-                .entry(peer)
-                .or_default()
-                .insert(id.clone());
         }
     }
 
@@ -357,11 +333,16 @@ impl ActorShard {
         self.deactivate(id, actor, &mut turn.effects);
     }
 
-    /// Ends the actor's assignment to its worker, and notifies that worker. For a durable actor,
-    /// the notice waits until the actor's records are committed.
+    /// Ends the actor's assignment to its worker, and notifies that worker unless it has left. For
+    /// a durable actor, the notice waits until the actor's records are committed.
     pub(super) fn deactivate(&mut self, id: &ActorId, actor: &mut Actor, effects: &mut Effects) {
         if let Some(activation) = actor.activation.take() {
             self.stats_mut(id).live -= 1;
+            if self.departures.has_ended(activation) {
+                // The worker's list has moved to the departures as a whole.
+                actor.indexed_worker = None;
+                return;
+            }
             effects.add(
                 if activation.is_durable {
                     Dispatch::AfterCommit
