@@ -1,5 +1,7 @@
 //! The newest retained message of each name. They are copies of records, so they outlast retention.
 
+mod seeking;
+
 use deadlines::Deadlines;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,6 +11,7 @@ use broker::coordinator::Accounts;
 use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
+use self::seeking::next_possible_match;
 use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
 use super::deletions::RetainedDeletions;
 use super::kept::RetainedMessage;
@@ -316,6 +319,9 @@ impl RetainedStore {
     }
 
     /// The next page of retained messages that match `filter` and whose names sort after `after`.
+    ///
+    /// It skips the names that cannot match. So a `+` costs a few searches for each value that its
+    /// level has, however many names lie below those.
     pub(super) fn page(&self, filter: &str, after: &str) -> Page {
         let literal_prefix = names::literal_prefix(filter);
         let start = if after < literal_prefix {
@@ -323,25 +329,30 @@ impl RetainedStore {
         } else {
             Bound::Excluded(after)
         };
-        let has_prefix = |mqtt_topic: &str| {
-            if literal_prefix == filter {
-                mqtt_topic == literal_prefix
-            } else {
-                mqtt_topic.starts_with(literal_prefix)
-            }
-        };
-        let candidates = self
-            .by_name
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(|(mqtt_topic, _)| has_prefix(mqtt_topic));
+        let entries_from =
+            |start: Bound<&str>| self.by_name.range::<str, _>((start, Bound::Unbounded));
+        let mut candidates = entries_from(start);
 
         let mut messages = Vec::new();
         let mut bytes = 0;
-        for (examined, (mqtt_topic, value)) in candidates.enumerate() {
+        for examined in 0.. {
+            let Some((mqtt_topic, value)) = candidates.next() else {
+                break;
+            };
             if names::matches(filter, mqtt_topic) {
                 messages.extend(decode_retained(mqtt_topic, value));
                 bytes += value.len();
+            } else {
+                let Some(target) = next_possible_match(filter, mqtt_topic) else {
+                    break;
+                };
+                // A search costs more than a step, so it has to skip something.
+                let following = candidates.clone().next();
+                if following.is_some_and(|(name, _)| **name < *target) {
+                    candidates = entries_from(Bound::Included(&target));
+                }
             }
+
             if messages.len() >= PAGE_MESSAGES || bytes >= PAGE_BYTES || examined >= PAGE_NAMES {
                 return Page {
                     found: messages,

@@ -182,3 +182,34 @@ fn retained_messages_survive_a_second_scan_and_a_full_shard_keeps_no_outdated_on
     assert_eq!(lab.scan(&log), 2);
     assert_eq!(lab.retained("+"), ["a=y"]);
 }
+
+#[test]
+fn a_filter_with_a_plus_skips_the_names_that_cannot_match() {
+    let mut store = crate::machine::retained::RetainedStore::default();
+    for number in 0..20_000 {
+        let message = Message {
+            name: format!("fleet/site{}/device{}/config", number % 4, number / 4),
+            payload: "on".into(),
+            ..Message::default()
+        };
+        let retained = RetainedMessage {
+            partition: PARTITION,
+            offset: number,
+            timestamp: 0,
+            message,
+            topic: None,
+        };
+        store.store(&retained, 0, usize::MAX, None, &mut Changes::default());
+    }
+
+    // A scan would need several pages, because a page ends after a number of names.
+    for (filter, count) in [
+        ("fleet/+/device17/config", 4),
+        ("+/+/device17/#", 4),
+        ("fleet/+", 0),
+        ("+/site9/#", 0),
+    ] {
+        let page = store.page(filter, "");
+        assert_eq!((page.found.len(), page.resume), (count, None), "{filter}");
+    }
+}
