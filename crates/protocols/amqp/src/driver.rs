@@ -4,7 +4,7 @@
 //! At the leader of each partition, a `dispatcher` delivers the records to consumers. A
 //! `publish_batch` appends a copy of each published message to its queues. Each node also lists its
 //! `clients` and counts their `traffic`. `node_stats` adds those up over all nodes, for limits and
-//! monitoring.
+//! monitoring. `idle_consumers` lets consumers wait without polling.
 
 mod bcc_encryption;
 pub(crate) mod capacity;
@@ -12,6 +12,7 @@ pub(crate) mod clients;
 pub(crate) mod dead_letters;
 pub(crate) mod delays;
 mod dispatcher;
+pub(crate) mod idle_consumers;
 pub(crate) mod inspect;
 pub(crate) mod node_stats;
 mod other_consumers;

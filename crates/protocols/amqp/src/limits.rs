@@ -66,9 +66,9 @@ pub(crate) const COMMIT_ATTEMPTS_MAX: u32 = 4; // internal
 pub(crate) const DELIVERY_WINDOW: u32 = 1_024; // internal
 /// The queues that a channel stays attached to after it has fetched single messages from them.
 pub(crate) const GETTERS_MAX: usize = 16; // internal
-/// How long a consumer's node waits for messages before it asks again.
-pub(crate) const TAKE_WAIT: Duration = Duration::from_secs(10); // internal
-/// A consumer whose node has not asked for so long loses its messages.
+/// How often a node shows the leaders of its consumers' queues that it is alive. A consumer that cannot leave a fetch waiting does so itself.
+pub(crate) const CONSUMER_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10); // internal
+/// A consumer loses its messages after so long without a sign of life.
 pub(crate) const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(30); // internal
 /// How long a new leader waits for consumers to claim the messages that they have.
 pub(crate) const CLAIM_WAIT: Duration = Duration::from_millis(500); // internal

@@ -49,6 +49,9 @@ use crate::limits::CLAIM_WAIT;
 /// How often a dispatcher looks for silent consumers and trims its log. A dispatcher without
 /// consumers ends after two such periods.
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// How much longer a dispatcher sleeps while all its consumers wait at an empty queue. It still
+/// wakes, because nothing tells it of a fetch that was cancelled and never repeated.
+const REST_TIME: Duration = Duration::from_secs(60);
 /// How long a request for a count waits while records have to be fetched from tiered storage.
 const READ_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a new dispatcher checks whether it may begin to dispatch.
@@ -105,6 +108,8 @@ struct Dispatcher {
     started_at: Duration,
     last_used_at: Duration,
     last_request_at: Duration,
+    /// When something other than its own timer has last woken the dispatcher.
+    last_event_at: Duration,
     next_tick_at: Duration,
     /// When [`Dispatcher::store_retained_dead_letters_end`] looks again.
     next_retained_end_check_at: Duration,
@@ -306,6 +311,7 @@ impl Dispatcher {
             started_at: now,
             last_used_at: now,
             last_request_at: now,
+            last_event_at: now,
             next_tick_at: now + TICK_INTERVAL,
             next_retained_end_check_at: now,
             last_log_start: partition.log_start(),
@@ -344,6 +350,10 @@ impl Dispatcher {
         let mut deletion_flush = None::<BoxFuture<'static, Result<()>>>;
         let mut stalled_at = None;
         loop {
+            #[cfg(test)]
+            self.queue_manager
+                .dispatcher_passes
+                .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let seen_high_watermark = [(self.partition.clone(), self.partition.high_watermark())];
             let old_queue = self.queue.clone();
             self.refresh_metadata()?;
@@ -454,8 +464,9 @@ impl Dispatcher {
                 _ = requests.recv_many(&mut new_requests, REQUESTS_PER_PASS_MAX) => {}
                 () = wait_for_records(&seen_high_watermark) => {}
                 Some(()) = OptionFuture::from(stall.as_ref().map(PartitionReadError::wait_before_retry)) => {}
-                () = sleep(sleep_time) => {}
+                () = sleep(sleep_time) => continue,
             }
+            self.last_event_at = self.queue_manager.now();
         }
     }
 
@@ -616,7 +627,8 @@ impl Dispatcher {
     }
 
     /// How long the dispatcher may sleep: until the next tick, the next expiry of a message, or the
-    /// deletion of the queue. An idle queue that has timers of its own needs no ticks.
+    /// deletion of the queue. An idle queue that has timers of its own needs no ticks, and one whose
+    /// consumers all wait needs few.
     fn max_sleep_time(&self, now: Duration) -> Duration {
         let until_expiry = match self.next_expiry_ms() {
             Some(expires_ms) => {
@@ -628,8 +640,7 @@ impl Dispatcher {
             None => Duration::MAX,
         };
 
-        let needs_no_tick = self.consumers.is_empty()
-            && !self.dead_letters.has_rejected()
+        let is_tidy = !self.dead_letters.has_rejected()
             && self
                 .priority_levels
                 .iter()
@@ -637,8 +648,10 @@ impl Dispatcher {
             && !self.may_have_records_to_trim();
         let wake_at = if self.is_deleting {
             self.next_tick_at
-        } else if needs_no_tick && needs_running_dispatcher(&self.queue) {
+        } else if is_tidy && self.consumers.is_empty() && needs_running_dispatcher(&self.queue) {
             self.deletion_time()
+        } else if is_tidy && self.has_only_waiting_consumers() {
+            (self.next_tick_at + REST_TIME).min(self.deletion_time())
         } else {
             self.next_tick_at.min(self.deletion_time())
         };
@@ -646,6 +659,21 @@ impl Dispatcher {
             .saturating_sub(now)
             .min(until_expiry)
             .min(Duration::from_secs(3_600))
+    }
+
+    /// Whether all consumers wait for messages that have not arrived yet, and a tick would have
+    /// nothing to measure or to retry.
+    fn has_only_waiting_consumers(&self) -> bool {
+        let has_had_quiet_tick = self.next_tick_at >= self.last_event_at + 2 * TICK_INTERVAL;
+        has_had_quiet_tick
+            && !self.consumers.is_empty()
+            && self.consumers.are_all_waiting()
+            && (self.queue.arguments.is_stream() || self.ready_count() == 0)
+            && self.partition.last_stable_offset() == self.partition.high_watermark()
+            && self.dead_letters.len() == 0
+            && !self.needs_consumed_mark()
+            // A provisional end lies above all records, and has yet to be lowered.
+            && self.retained_dead_letters_end() <= self.partition.high_watermark()
     }
 
     /// Does the periodic work: updates the rates, drops lost consumers and cached reads, retries

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
+use super::idle_consumers::IdleConsumers;
 use super::rpc::{Depth, QueueRequest, QueueResponse};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
@@ -45,6 +46,10 @@ const CONCURRENT_DELETIONS_MAX: usize = 64;
 pub(crate) struct QueueManager {
     pub(crate) internal_client: Arc<InternalClient>,
     pub(crate) dispatchers: Dispatchers,
+    /// How often the dispatchers have woken up.
+    #[cfg(test)]
+    pub(super) dispatcher_passes: std::sync::atomic::AtomicUsize,
+    pub(crate) idle_consumers: IdleConsumers,
     pub(super) seals: super::reservations::Seals,
     pub(super) capacity_reservations: super::reservations::ReservationTable,
     pub(crate) transactor: Transactor,
@@ -105,6 +110,9 @@ impl QueueManager {
             started_at: internal_client.router.now(),
             internal_client,
             dispatchers: Dispatchers::default(),
+            #[cfg(test)]
+            dispatcher_passes: Default::default(),
+            idle_consumers: IdleConsumers::default(),
             seals: Default::default(),
             capacity_reservations: Default::default(),
             connections: Mutex::default(),

@@ -50,11 +50,11 @@ pub(crate) enum QueueRequest {
     /// Adds a consumer.
     Attach(Box<AttachRequest>),
     /// Confirms that the consumer has received so many deliveries in all, and waits for further
-    /// ones. Without `wants_records`, it is only a heartbeat.
+    /// ones.
     Fetch {
         consumer_id: u64,
         received_count: u64,
-        wants_records: bool,
+        wait: FetchWait,
     },
     Update {
         consumer_id: u64,
@@ -82,6 +82,24 @@ pub(crate) enum QueueRequest {
     /// Asks for the rates of the queue, and for what each consumer holds.
     Activity,
 }
+
+/// How long a [`QueueRequest::Fetch`] waits for records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FetchWait {
+    /// The consumer has no room for records, so the request is only a heartbeat.
+    Never,
+    /// The response comes before the deadline of an ordinary call, if need be without records.
+    Limited,
+    /// Until there are records.
+    Unlimited,
+}
+
+/// Shows that the sender is alive, and so are its consumers that have a fetch waiting.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NodeHeartbeat;
+
+// It shares the connection of the fetches, so it also finds out if that is broken.
+link::request!(NodeHeartbeat, "amqp.node_heartbeat", Read, Data => ());
 
 /// A new consumer of a dispatcher.
 #[derive(Clone, Debug, Serialize, Deserialize)]

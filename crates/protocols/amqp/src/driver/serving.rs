@@ -10,20 +10,22 @@ use broker::topology::Owner;
 use broker::{Image, Partition};
 use env::clock::{sleep, timeout};
 use gateway::limits::UNAVAILABLE_TIME_MAX;
+use gateway::link::Validity;
 use gateway::{Eviction, Kind, Result, unavailable};
 use records::Offset;
 use tokio::sync::{mpsc, oneshot};
 
 use super::capacity::ReleaseCapacity;
 use super::dispatcher::run_dispatcher;
+use super::idle_consumers::IdleConsumerProgress;
 use super::queue_manager::QueueManager;
-use super::rpc::{Depth, QueueRequest, QueueResponse};
+use super::rpc::{Depth, FetchWait, NodeHeartbeat, QueueRequest, QueueResponse};
 use super::sealing::Unseal;
 use super::slots::{
     DispatcherKey, DispatcherMessage, DispatcherSlot, IdleSummary, Responder,
     needs_running_dispatcher,
 };
-use crate::limits::TAKE_WAIT;
+use crate::limits::CONSUMER_HEARTBEAT_INTERVAL;
 
 /// The longest and the shortest time between two runs of the maintenance.
 const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -39,7 +41,7 @@ enum DelayedAction {
 /// Which running dispatchers have to look at the metadata again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WakeScope {
-    /// A node has come or gone, or a policy has changed.
+    /// A node has come, gone or fallen silent, or a policy has changed.
     All,
     DeletedQueues,
 }
@@ -49,6 +51,12 @@ impl QueueManager {
     pub(crate) fn register_rpc_handlers(self: &Arc<QueueManager>) {
         let link = self.node().link();
         link.serve(self, QueueManager::handle_dispatcher_request);
+        link.serve(
+            self,
+            async |queue_manager: Arc<QueueManager>, _: NodeHeartbeat, validity: Validity| {
+                queue_manager.record_heard_from(validity.sender);
+            },
+        );
         link.serve(self, QueueManager::handle_seal);
         link.serve(
             self,
@@ -105,10 +113,16 @@ impl QueueManager {
     pub(super) async fn handle_dispatcher_request(
         self: Arc<QueueManager>,
         dispatcher_request: DispatcherRequest,
-        validity: gateway::link::Validity,
+        validity: Validity,
     ) -> Result<QueueResponse> {
         let DispatcherRequest((topic, queue_id, partition_index), request) = dispatcher_request;
-        let is_fetch = matches!(request, QueueRequest::Fetch { .. });
+        let fetch_wait = match request {
+            QueueRequest::Fetch { wait, .. } => {
+                self.record_heard_from(validity.sender);
+                Some(wait)
+            }
+            _ => None,
+        };
         let (sender, response) = oneshot::channel();
         let responder = Responder { sender, validity };
         let (delayed_count, delayed_bytes) = match &request {
@@ -142,9 +156,8 @@ impl QueueManager {
             (topic, queue_id, partition_index),
             Some((request, responder)),
         )?;
-        // A fetch is a long poll, which ends with an empty response.
-        let response = if is_fetch {
-            timeout(TAKE_WAIT, response)
+        let response = if fetch_wait.is_some_and(|wait| wait != FetchWait::Unlimited) {
+            timeout(CONSUMER_HEARTBEAT_INTERVAL, response)
                 .await
                 .unwrap_or(Ok(QueueResponse::Fetched {
                     epoch: 0,
@@ -198,8 +211,8 @@ impl QueueManager {
     }
 
     /// The node's background task for queues. After each change of the metadata, it closes all
-    /// connections if the node was fenced or is cut off, starts the dispatchers that have work, and
-    /// deletes the exclusive queues of ended connections.
+    /// connections if the node was fenced or is cut off, starts the dispatchers that have work,
+    /// tends the idle consumers, and deletes the exclusive queues of ended connections.
     ///
     /// It runs as long as the gateway does, and wakes rarely while there is neither a queue nor a
     /// connection.
@@ -218,6 +231,7 @@ impl QueueManager {
         let mut live_brokers = live_broker_epochs(&self.node().image());
         let mut deletion_task = None::<tokio::task::AbortHandle>;
         let mut policies = Vec::new();
+        let mut idle_consumer_progress = IdleConsumerProgress::default();
         loop {
             let image = self.node().image();
             let node = self.node();
@@ -241,7 +255,10 @@ impl QueueManager {
                 .chain(image.topology().operator_policies());
             let previous_policies =
                 std::mem::replace(&mut policies, current_policies.cloned().collect());
-            let has_changed = previous_brokers != live_brokers || previous_policies != policies;
+            let has_silent_node = self.forget_silent_nodes();
+            let has_changed = has_silent_node
+                || previous_brokers != live_brokers
+                || previous_policies != policies;
             start_and_wake_dispatchers(
                 &self,
                 &image,
@@ -251,6 +268,8 @@ impl QueueManager {
                     WakeScope::DeletedQueues
                 },
             );
+            self.tend_idle_consumers(&mut idle_consumer_progress);
+
             let orphaned_queues = Vec::from_iter(
                 image
                     .topology()

@@ -142,19 +142,23 @@ impl Dispatcher {
     /// also deletes the queue once it has none. This runs periodically, because a declaration
     /// clears the flag if it comes before the consumer has attached to a new leader.
     pub(super) fn mark_queue_consumed(&self) {
-        let queue = &self.queue;
-        let is_shared_auto_delete =
-            queue.declaration.is_auto_delete && queue.declaration.owner.is_none();
-        if is_shared_auto_delete
-            && !queue.was_consumed
-            && self.consumers.non_transient().next().is_some()
-        {
-            let request = TopologyRequest::MarkConsumed(queue.topic, queue.id);
+        if self.needs_consumed_mark() {
+            let request = TopologyRequest::MarkConsumed(self.queue.topic, self.queue.id);
             let queue_manager = self.queue_manager.clone();
             self.queue_manager
                 .internal_client
                 .spawn(async move { _ = queue_manager.change_topology(request).await });
         }
+    }
+
+    /// Whether an auto-delete queue has a consumer, and the metadata does not say so.
+    pub(super) fn needs_consumed_mark(&self) -> bool {
+        let queue = &self.queue;
+        let is_shared_auto_delete =
+            queue.declaration.is_auto_delete && queue.declaration.owner.is_none();
+        is_shared_auto_delete
+            && !queue.was_consumed
+            && self.consumers.non_transient().next().is_some()
     }
 
     /// Sends the responses that were waiting for the deletion of the queue. That happens if the

@@ -65,6 +65,7 @@ pub(super) struct PartitionConsumer {
     /// The responder of a [`QueueRequest::Fetch`](crate::driver::rpc::QueueRequest::Fetch) that
     /// waits for records.
     pub waiting_fetch: Option<Responder>,
+    /// Its last sign of life: a request, or a heartbeat of its node while its fetch has waited.
     pub last_heard_at: Duration,
 }
 
@@ -215,6 +216,15 @@ impl PartitionConsumer {
         }
     }
 
+    /// Counts the last heartbeat of the consumer's node as the consumer's own, if its fetch waits.
+    fn update_last_heard(&mut self, last_heard_from: impl Fn(NodeId) -> Duration) {
+        if let Some(fetch) = &self.waiting_fetch {
+            self.last_heard_at = self
+                .last_heard_at
+                .max(last_heard_from(fetch.validity.sender));
+        }
+    }
+
     pub(super) fn push_delivery(&mut self, dispatched: DispatchedRecord) {
         self.send_buffer_bytes += dispatched.record.len();
         self.send_buffer.push_back(dispatched);
@@ -250,6 +260,22 @@ impl ConsumerSet {
         self.list
             .iter()
             .filter(|consumer| !consumer.options.is_transient)
+    }
+
+    /// Whether each consumer has a fetch waiting.
+    pub(super) fn are_all_waiting(&self) -> bool {
+        self.list
+            .iter()
+            .all(|consumer| consumer.waiting_fetch.is_some())
+    }
+
+    /// Counts the heartbeats of nodes for their consumers that have a fetch waiting. Forgets the
+    /// fetches that were cancelled, so their consumers have to send another in time.
+    pub(super) fn update_last_heard(&mut self, last_heard_from: impl Fn(NodeId) -> Duration) {
+        for consumer in &mut self.list {
+            consumer.update_last_heard(&last_heard_from);
+            consumer.waiting_fetch.take_if(|fetch| fetch.is_closed());
+        }
     }
 
     /// Returns how many deliveries have not yet reached the nodes of their consumers.
@@ -562,13 +588,17 @@ impl ConsumerSet {
     /// Responds to each consumer's waiting fetch with the records in its send buffer. They stay
     /// there until its node confirms them. A response has records of only one leader epoch, which
     /// `epoch_of` gives for an offset.
-    pub(super) fn complete_waiting_fetches(&mut self, epoch_of: impl Fn(Offset) -> LeaderEpoch) {
+    pub(super) fn complete_waiting_fetches(
+        &mut self,
+        epoch_of: impl Fn(Offset) -> LeaderEpoch,
+        last_heard_from: impl Fn(NodeId) -> Duration,
+    ) {
         if !std::mem::take(&mut self.may_have_output) {
             return;
         }
 
         for consumer in &mut self.list {
-            let Some(first) = consumer.send_buffer.front() else {
+            let Some(first_offset) = consumer.send_buffer.front().map(|first| first.offset) else {
                 // The consumer may have been granted memory for a record that is gone by now, so
                 // that is released.
                 consumer.reservation.force_resize(0);
@@ -576,11 +606,13 @@ impl ConsumerSet {
                 continue;
             };
             self.may_have_output = true;
+            // The fetch may have waited for hours, and the consumer's silence begins only now.
+            consumer.update_last_heard(&last_heard_from);
             let Some(responder) = consumer.waiting_fetch.take() else {
                 continue;
             };
 
-            let epoch = epoch_of(Offset(first.offset));
+            let epoch = epoch_of(Offset(first_offset));
             let same_epoch = consumer
                 .send_buffer
                 .iter()

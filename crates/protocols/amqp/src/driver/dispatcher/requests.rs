@@ -14,7 +14,8 @@ use super::consumers::PartitionConsumer;
 use super::{Dispatcher, PriorityLevel, ReleaseKind};
 use crate::driver::dead_letters::{DeadLetter, DeadLetterCause};
 use crate::driver::rpc::{
-    AttachRequest, ConsumerUpdate, DeliveredRange, Depth, Outcome, QueueRequest, QueueResponse,
+    AttachRequest, ConsumerUpdate, DeliveredRange, Depth, FetchWait, Outcome, QueueRequest,
+    QueueResponse,
 };
 use crate::driver::slots::{DispatcherMessage, Responder};
 use crate::limits::MEMBER_SILENCE_MAX;
@@ -57,12 +58,12 @@ impl Dispatcher {
             QueueRequest::Fetch {
                 consumer_id,
                 received_count,
-                wants_records,
+                wait,
             } => match self.consumers.get_mut(consumer_id) {
                 Some(consumer) => {
                     consumer.confirm_received(received_count);
                     consumer.last_heard_at = now;
-                    if wants_records {
+                    if wait != FetchWait::Never {
                         consumer.waiting_fetch = Some(responder);
                     } else {
                         drop(responder.send(QueueResponse::Fetched {
@@ -610,8 +611,8 @@ impl Dispatcher {
         }
     }
 
-    /// Removes the consumers whose node is fenced, has restarted, or has been silent for too long.
-    /// Their records are requeued as failed deliveries.
+    /// Removes the consumers whose node is fenced or has restarted, and those that have been silent
+    /// for too long. Their records are requeued as failed deliveries.
     pub(super) fn drop_lost_consumers(&mut self) {
         let image = self.queue_manager.node().image();
         let now = self.queue_manager.now();
@@ -625,6 +626,8 @@ impl Dispatcher {
             self.last_used_at = now;
         }
 
+        self.consumers
+            .update_last_heard(|node| self.queue_manager.last_heard_from(node));
         for holder in self.consumers.remove_where(|consumer| {
             is_node_gone(consumer.node) || now > consumer.last_heard_at + MEMBER_SILENCE_MAX
         }) {

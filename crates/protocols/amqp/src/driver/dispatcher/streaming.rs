@@ -55,9 +55,10 @@ impl Dispatcher {
             &[]
         };
         let current_epoch = self.leader_epoch;
-        self.consumers.complete_waiting_fetches(|offset| {
-            epoch_at_offset(earlier_epochs, current_epoch, offset)
-        });
+        self.consumers.complete_waiting_fetches(
+            |offset| epoch_at_offset(earlier_epochs, current_epoch, offset),
+            |node| self.queue_manager.last_heard_from(node),
+        );
     }
 
     /// The offsets that a consumer of a stream queue can read.

@@ -14,14 +14,16 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Kind, PartitionId, Position, Result, incomplete_response};
+use tokio::sync::watch;
 
 use super::events::SubscriptionId;
 use super::state::SharedChannelState;
 use super::subscription::{StreamPosition, SubscribedPartition, SubscriptionState};
+use crate::driver::idle_consumers::Leaders;
 use crate::driver::rpc::{
-    ConsumerOrigin, ConsumerView, QueueRequest, QueueResponse, StreamCursor, StreamStart,
+    ConsumerOrigin, ConsumerView, FetchWait, QueueRequest, QueueResponse, StreamCursor, StreamStart,
 };
-use crate::limits::TAKE_WAIT;
+use crate::limits::CONSUMER_HEARTBEAT_INTERVAL;
 use crate::session::connection::VhostConnection;
 
 /// The backoff before a consumer attaches again.
@@ -61,6 +63,12 @@ pub(super) async fn run_subscription(
     let mut tasks = FuturesUnordered::new();
     let mut task_count = 0;
     let subscription_token = connection.queue_manager().node().env.random.next_u64();
+    let mut leaders = connection.queue_manager().watch_leaders(&queue);
+    let mut permission_checks = connection
+        .queue_manager()
+        .idle_consumers
+        .permission_checks
+        .subscribe();
     loop {
         // A topic can get more partitions.
         let partition_count = connection
@@ -89,9 +97,26 @@ pub(super) async fn run_subscription(
         }));
         task_count = partition_count;
 
-        if matches!(timeout(TAKE_WAIT, tasks.next()).await, Some(None)) {
-            return shared.lock().remove(id);
+        tokio::select! {
+            biased;
+            Ok(()) = leaders.changed() => {}
+            Ok(()) = permission_checks.changed() => check_permission(&connection, &shared, id, &queue),
+            ended = tasks.next() => if ended.is_none() {
+                return shared.lock().remove(id);
+            },
         }
+    }
+}
+
+/// Fails a subscription whose client may no longer read its queue.
+fn check_permission(
+    connection: &VhostConnection,
+    shared: &SharedChannelState,
+    id: SubscriptionId,
+    queue: &Queue,
+) {
+    if let Err(error) = connection.require_on_queue(Action::Read, &queue.declaration.name.local) {
+        shared.lock().fail_subscription(id, error);
     }
 }
 
@@ -146,6 +171,37 @@ impl PartitionTask<'_> {
                         && self.read_state(SubscriptionState::is_leaving) == Some(false) => {}
                 outcome => return outcome,
             }
+        }
+    }
+
+    /// Confirms the first `received_count` deliveries, and waits for further ones as `wait` says.
+    ///
+    /// An unlimited wait is tried only once. After a failure or a change of leader, an ordinary call
+    /// takes over, with its retries and its timers.
+    async fn fetch(
+        &self,
+        leaders: &mut watch::Receiver<Leaders>,
+        consumer_id: u64,
+        received_count: u64,
+        wait: FetchWait,
+    ) -> Result<QueueResponse> {
+        let request = |wait| QueueRequest::Fetch {
+            consumer_id,
+            received_count,
+            wait,
+        };
+        if wait != FetchWait::Unlimited {
+            return self.call_dispatcher(request(wait)).await;
+        }
+
+        let queue_manager = self.connection.queue_manager();
+        let partition = self.partition.partition;
+        match queue_manager
+            .fetch_from_current_leader(self.queue, partition, leaders, request(wait))
+            .await
+        {
+            Some(response) => Ok(response),
+            None => self.call_dispatcher(request(FetchWait::Limited)).await,
         }
     }
 
@@ -322,7 +378,8 @@ impl PartitionTask<'_> {
         let mut received_count = 0;
         let mut reservation = agent.new_delivery_reservation(&self.queue.declaration.name.local);
         let mut quota_pause = None::<broker::security::ClientThrottle>;
-        let mut next_timeout = TAKE_WAIT;
+        let mut next_timeout = CONSUMER_HEARTBEAT_INTERVAL;
+        let mut leaders = self.connection.queue_manager().watch_leaders(self.queue);
         loop {
             let has_buffer_space = |subscription: &mut SubscriptionState, _| {
                 let is_plentiful = || agent.gateway().budget().deliveries().is_mostly_free();
@@ -349,30 +406,33 @@ impl PartitionTask<'_> {
             // If no capacity turns up in time, the request is only a heartbeat that confirms
             // earlier deliveries.
             let wants_records = timeout(
-                std::mem::replace(&mut next_timeout, TAKE_WAIT),
+                std::mem::replace(&mut next_timeout, CONSUMER_HEARTBEAT_INTERVAL),
                 until_capacity,
             )
             .await
             .transpose()?
             .is_some();
+            let wait = if wants_records {
+                FetchWait::Unlimited
+            } else {
+                FetchWait::Never
+            };
 
             // The reservation keeps its position among those that wait for memory, and the others
             // do not have to wait for this response.
             let response = tokio::select! {
                 biased;
-                response = self.call_dispatcher(QueueRequest::Fetch { consumer_id, received_count, wants_records }) => response?,
+                response = self.fetch(&mut leaders, consumer_id, received_count, wait) => response?,
                 never = reservation.wait_for_memory().then(|()| std::future::pending()) => never,
             };
 
             // The ACLs may have changed during the wait.
-            if let Err(error) = self
-                .connection
-                .require_on_queue(Action::Read, &self.queue.declaration.name.local)
-            {
-                self.shared
-                    .lock()
-                    .fail_subscription(self.partition.subscription, error);
-            }
+            check_permission(
+                self.connection,
+                self.shared,
+                self.partition.subscription,
+                self.queue,
+            );
 
             let QueueResponse::Fetched {
                 epoch,
