@@ -121,7 +121,10 @@ impl<R: Request> AnyRequest for R {
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
-        postcard::to_extend(self, bytes).map_err(io::Error::other)
+        // `to_extend` would copy a large payload byte by byte.
+        let encoded = postcard::serialize_with_flavor(self, std::mem::take(bytes));
+        *bytes = encoded.map_err(io::Error::other)?;
+        Ok(())
     }
 
     fn duplicate(&self) -> Box<dyn AnyRequest> {
