@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ADMIN_PASSWORDS_PER_NODE_MAX, FORMER_ADMIN_CREDENTIALS_MAX};
-use crate::policy::Credentials;
-use crate::scram::{Credential, ScramHash};
+use crate::scram::{Credential, Credentials, ScramHash};
 
 /// A value of `admin.password` that a node has started with, or a former credential of its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -33,7 +33,7 @@ pub use copies::CopySources;
 pub use defect::{DEFAULT_ENTITY, PolicyMistake, principal_from_input};
 pub use login::{AuthMethod, Login, LoginEnded};
 pub use policy::{
-    Credentials, DelegationToken, PasswordVersion, Policy, PolicyChange, PolicyError, PolicyLimit,
+    DelegationToken, PasswordVersion, Policy, PolicyChange, PolicyError, PolicyLimit,
 };
 pub use principal::{ANONYMOUS, deleted_principal, principal_of};
 pub use quota::{EntityName, QuotaEntity, QuotaKind, Rate};
@@ -43,6 +43,6 @@ pub use resource::{
     NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, PURGE_ACL_PREFIX, RETRY_PREFIX, Resource, ResourceKind,
     SCHEMA_ACL_PREFIX, TRACE_TOPIC,
 };
-pub use scram::{Credential, ScramHash};
+pub use scram::{Credential, Credentials, ScramHash};
 pub use secret::Secret;
 pub use user_id::{Deletion, UserId};

@@ -22,11 +22,8 @@ use crate::principal::principal_of;
 use crate::quota::{QuotaEntity, QuotaKind, Rate};
 use crate::regex::Regex;
 use crate::resource::{Action, Resource, ResourceKind};
-use crate::scram::{Credential, ScramHash};
+use crate::scram::{Credential, Credentials, ScramHash};
 use crate::user_id::{Deletion, UserId};
-
-/// The credentials of one user.
-pub type Credentials = SharedMap<ScramHash, Credential>;
 
 /// Who may do what. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -385,6 +382,12 @@ impl Policy {
             || (has_revocations && !revocations_unchanged)
     }
 
+    /// At most what the users and ACLs take in a snapshot or a backup of the metadata.
+    #[must_use]
+    pub fn users_and_acls_bytes(&self) -> usize {
+        self.user_bytes + self.acls.bytes()
+    }
+
     /// Whether a node of the cluster has ever demanded logins.
     #[must_use]
     pub fn is_secured(&self) -> bool {
@@ -459,8 +462,8 @@ impl Policy {
         match change {
             PolicyChange::AddAcl(acl) => {
                 check_acl(acl)?;
-                PolicyLimit::Acls.ensure_above(self.acls.count())?;
-                PolicyLimit::Bytes.ensure_above(self.users_and_acls_bytes())
+                ensure_below(PolicyLimit::Acls, self.acls.count())?;
+                ensure_below(PolicyLimit::Bytes, self.users_and_acls_bytes())
             }
             PolicyChange::RemoveAcl(_)
             | PolicyChange::MarkSecured
@@ -513,14 +516,14 @@ impl Policy {
                 if self.users.contains_key(user) {
                     return Ok(());
                 }
-                PolicyLimit::Users.ensure_above(self.users.len())?;
-                PolicyLimit::Bytes.ensure_above(self.users_and_acls_bytes())
+                ensure_below(PolicyLimit::Users, self.users.len())?;
+                ensure_below(PolicyLimit::Bytes, self.users_and_acls_bytes())
             }
             PolicyChange::SetQuota { entity, kind, rate } => {
                 check_quota(entity, *kind, *rate)?;
                 let other_entities =
                     self.quotas.len() - usize::from(self.quotas.contains_key(entity));
-                PolicyLimit::QuotaEntities.ensure_above(other_entities)
+                ensure_below(PolicyLimit::QuotaEntities, other_entities)
             }
             PolicyChange::AddToken(token) => {
                 ensure(
@@ -545,15 +548,15 @@ impl Policy {
                     .tokens
                     .values()
                     .filter(|other| other.requester == token.requester);
-                PolicyLimit::TokensPerRequester.ensure_above(requester_tokens.count())?;
-                PolicyLimit::Tokens.ensure_above(self.tokens.len())
+                ensure_below(PolicyLimit::TokensPerRequester, requester_tokens.count())?;
+                ensure_below(PolicyLimit::Tokens, self.tokens.len())
             }
             PolicyChange::SetTokenExpiry { id, .. } => ensure_exists(self.tokens.contains_key(id)),
             PolicyChange::RevokeKey { id, subject } => {
                 check_revocation(id, subject)?;
                 let other_keys =
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
-                PolicyLimit::RevokedKeys.ensure_above(other_keys)
+                ensure_below(PolicyLimit::RevokedKeys, other_keys)
             }
             PolicyChange::SetBirth(..) | PolicyChange::SetDeletion(..) => Err(PolicyError::Value(
                 "Only the controller creates a user.".to_owned(),
@@ -742,6 +745,14 @@ fn ensure(condition: bool, message: &str) -> Result<(), PolicyError> {
         Ok(())
     } else {
         Err(PolicyError::Value(message.to_owned()))
+    }
+}
+
+fn ensure_below(limit: PolicyLimit, usage: usize) -> Result<(), PolicyError> {
+    if limit.is_reached_by(usage) {
+        Err(PolicyError::Full(limit))
+    } else {
+        Ok(())
     }
 }
 

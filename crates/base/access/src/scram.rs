@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::{digest, hmac, pbkdf2};
 use serde::{Deserialize, Serialize};
+use shared_map::SharedMap;
 
 use crate::limits::ITERATIONS;
 use crate::secret::Secret;
@@ -130,6 +131,9 @@ pub struct Credential {
     pub(crate) stored_key: Secret,
     pub(crate) server_key: Secret,
 }
+
+/// The credentials of one user.
+pub type Credentials = SharedMap<ScramHash, Credential>;
 
 impl Credential {
     /// Derives SCRAM's `StoredKey` and `ServerKey` from the salted password.

@@ -9,10 +9,11 @@
 mod bcc_encryption;
 pub(crate) mod capacity;
 pub(crate) mod clients;
+pub(crate) mod consumer_watches;
 pub(crate) mod dead_letters;
 pub(crate) mod delays;
 mod dispatcher;
-pub(crate) mod idle_consumers;
+mod idle_consumers;
 pub(crate) mod inspect;
 pub(crate) mod node_stats;
 mod other_consumers;

@@ -4,12 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Credentials, Policy, PolicyError};
 use crate::limits::{
     ACLS_MAX, QUOTA_ENTITIES_MAX, RECORD_OVERHEAD_BYTES, REVOKED_KEYS_MAX, TOKENS_MAX,
     TOKENS_PER_REQUESTER_MAX, USERS_AND_ACLS_BYTES_MAX, USERS_MAX,
 };
-use crate::scram::Credential;
+use crate::scram::{Credential, Credentials};
 
 /// A limit on the size of the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,13 +42,8 @@ impl PolicyLimit {
         }
     }
 
-    /// Fails if `usage` has reached this limit.
-    pub(super) fn ensure_above(self, usage: usize) -> Result<(), PolicyError> {
-        if usage < self.max() {
-            Ok(())
-        } else {
-            Err(PolicyError::Full(self))
-        }
+    pub(super) fn is_reached_by(self, usage: usize) -> bool {
+        usage >= self.max()
     }
 }
 
@@ -65,14 +59,6 @@ impl fmt::Display for PolicyLimit {
             PolicyLimit::RevokedKeys => "revoked keys",
         };
         write!(f, "{} {unit}", self.max())
-    }
-}
-
-impl Policy {
-    /// At most what the users and ACLs take in a snapshot or a backup of the metadata.
-    #[must_use]
-    pub fn users_and_acls_bytes(&self) -> usize {
-        self.user_bytes + self.acls.bytes()
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn encode(entry: &Entry, bytes: &mut Vec<u8>) {
         EntryPayload::Normal(batch) => {
             bytes.push(RECORDS);
             bytes.extend(batch.base_version.to_be_bytes());
-            bytes.extend_from_slice(batch.encoded_records());
+            bytes.extend_from_slice(encoded_records(batch));
         }
         EntryPayload::Membership(voters) => {
             bytes.push(VOTERS);
@@ -59,6 +59,16 @@ pub(crate) fn decode(bytes: &[u8], index: u64) -> Result<Entry, String> {
     Ok(Entry {
         log_id: log_id(term, node, index),
         payload,
+    })
+}
+
+/// The records of a batch as [`put_records`] writes them. All clones of the batch share one
+/// encoding, because the leader sends an entry again and again to a node that is down.
+pub(crate) fn encoded_records(batch: &Batch) -> &[u8] {
+    batch.encoded.0.get_or_init(|| {
+        let mut bytes = Vec::new();
+        put_records(&batch.records, &mut bytes);
+        bytes.into()
     })
 }
 

@@ -17,6 +17,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
+use super::entry::encoded_records;
 use super::recovery::RecoveredLog;
 use super::segment::{self, RollReason};
 use super::writer::{Frame, Writer, WriterCommand};
@@ -170,7 +171,7 @@ impl RaftLogReader<Types> for LogStore {
         let fitting = entries.iter().take_while(|entry| {
             let fits = bytes < MESSAGE_BYTES;
             if let EntryPayload::Normal(batch) = &entry.payload {
-                bytes += batch.encoded_records().len();
+                bytes += encoded_records(batch).len();
             }
             fits
         });

@@ -243,7 +243,7 @@ impl Controller {
         // failover works on a full disk.
         let frees_space =
             is_rewritten_on_start || batch.records.iter().any(MetadataRecord::may_free_space);
-        let len = u64::try_from(batch.encoded_records().len()).unwrap_or(u64::MAX);
+        let len = u64::try_from(entry::encoded_records(batch).len()).unwrap_or(u64::MAX);
         let reserved_space = &self.writer.reserved_space;
         if !reserved_space.fits(len, frees_space) {
             let bytes = preallocation::required_bytes(len, frees_space);

@@ -8,7 +8,6 @@ use openraft::impls::leader_id_adv;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
-use crate::files::entry::put_records;
 use crate::ids::NodeId;
 use crate::record::MetadataRecord;
 
@@ -51,7 +50,7 @@ pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
     pub(crate) proposed: ProposedFlag,
-    encoded: EncodedRecords,
+    pub(crate) encoded: EncodedRecords,
 }
 
 impl Batch {
@@ -63,22 +62,12 @@ impl Batch {
             encoded: EncodedRecords::default(),
         }
     }
-
-    /// The records as [`put_records`] writes them. All clones share one encoding, because the
-    /// leader sends an entry again and again to a node that is down.
-    pub(crate) fn encoded_records(&self) -> &[u8] {
-        self.encoded.0.get_or_init(|| {
-            let mut bytes = Vec::new();
-            put_records(&self.records, &mut bytes);
-            bytes.into()
-        })
-    }
 }
 
 /// The encoding of a batch's records, once it has been needed. It can hold credentials, so it is
 /// never shown.
 #[derive(Clone, Default)]
-struct EncodedRecords(Arc<OnceLock<Box<[u8]>>>);
+pub(crate) struct EncodedRecords(pub(crate) Arc<OnceLock<Box<[u8]>>>);
 
 impl fmt::Debug for EncodedRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

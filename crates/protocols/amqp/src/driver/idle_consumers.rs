@@ -8,32 +8,17 @@
 //!   there, and fails them here if the connection is broken.
 //! - It has all consumers check their permissions after a change of the metadata.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::topology::Queue;
 use broker::{Image, NodeId, TopicId};
-use parking_lot::Mutex;
-use records::LeaderEpoch;
 use tokio::sync::watch;
 
+use super::consumer_watches::Leaders;
 use super::queue_manager::QueueManager;
 use super::rpc::{DispatcherRequest, NodeHeartbeat, QueueRequest, QueueResponse};
 use crate::limits::{CONSUMER_HEARTBEAT_INTERVAL, MEMBER_SILENCE_MAX};
-
-/// The leader of each partition of a queue. It is empty once the queue is deleted.
-pub(crate) type Leaders = Vec<Option<(NodeId, LeaderEpoch)>>;
-
-/// A node's state for waiting consumers. No lock here is held while another is taken.
-#[derive(Default)]
-pub(crate) struct IdleConsumers {
-    /// The queues that this node's clients consume, by topic and queue id.
-    watched_queues: Mutex<BTreeMap<(TopicId, u64), watch::Sender<Leaders>>>,
-    /// Changes when the consumers have to check their permissions.
-    pub(crate) permission_checks: watch::Sender<()>,
-    /// When each other node has last sent a heartbeat or a fetch.
-    last_heard_at: Mutex<BTreeMap<NodeId, Duration>>,
-}
 
 /// What the maintenance remembers between two calls of [`QueueManager::tend_idle_consumers`].
 #[derive(Default)]
@@ -59,7 +44,7 @@ impl QueueManager {
     /// Follows the leaders of a queue. They get this node's heartbeats while a receiver exists.
     pub(crate) fn watch_leaders(&self, queue: &Queue) -> watch::Receiver<Leaders> {
         let key = (queue.topic, queue.id);
-        let mut watched_queues = self.idle_consumers.watched_queues.lock();
+        let mut watched_queues = self.consumer_watches.watched_queues.lock();
         // The image is read under the lock, so that the maintenance cannot pass a newer one by.
         let new_watch = || watch::Sender::new(leaders_in(&self.node().image(), key));
         watched_queues
@@ -92,7 +77,7 @@ impl QueueManager {
     /// Records a sign of life from a node.
     pub(super) fn record_heard_from(&self, node: NodeId) {
         if node != self.node().id {
-            self.idle_consumers
+            self.consumer_watches
                 .last_heard_at
                 .lock()
                 .insert(node, self.now());
@@ -104,14 +89,14 @@ impl QueueManager {
         if node == self.node().id {
             return self.now();
         }
-        let last_heard_at = self.idle_consumers.last_heard_at.lock();
+        let last_heard_at = self.consumer_watches.last_heard_at.lock();
         last_heard_at.get(&node).copied().unwrap_or_default()
     }
 
     /// Forgets the nodes that have been silent for too long. Returns whether there were any.
     pub(super) fn forget_silent_nodes(&self) -> bool {
         let now = self.now();
-        let mut last_heard_at = self.idle_consumers.last_heard_at.lock();
+        let mut last_heard_at = self.consumer_watches.last_heard_at.lock();
         let count_before = last_heard_at.len();
         last_heard_at.retain(|_, heard_at| now <= *heard_at + MEMBER_SILENCE_MAX);
         last_heard_at.len() < count_before
@@ -133,13 +118,13 @@ impl QueueManager {
         let applied_version = *self.node().applied_version.borrow();
         if applied_version != progress.permissions_version {
             progress.permissions_version = applied_version;
-            self.idle_consumers.permission_checks.send_replace(());
+            self.consumer_watches.permission_checks.send_replace(());
         }
     }
 
     /// Wakes the consumers of each queue whose leaders have changed since `announced_version`.
     fn announce_new_leaders(&self, announced_version: &mut u64) {
-        let watched_queues = self.idle_consumers.watched_queues.lock();
+        let watched_queues = self.consumer_watches.watched_queues.lock();
         let image = self.node().image();
         if image.version() == *announced_version {
             return;
@@ -157,7 +142,7 @@ impl QueueManager {
     /// Forgets the queues without consumers, and sends a heartbeat to each leader of the others.
     fn send_heartbeats(&self) {
         let mut nodes = BTreeSet::new();
-        let mut watched_queues = self.idle_consumers.watched_queues.lock();
+        let mut watched_queues = self.consumer_watches.watched_queues.lock();
         watched_queues.retain(|_, watch| !watch.is_closed());
         for watch in watched_queues.values() {
             nodes.extend(watch.borrow().iter().flatten().map(|(node, _)| *node));

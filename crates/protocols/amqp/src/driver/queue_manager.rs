@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
-use super::idle_consumers::IdleConsumers;
+use super::consumer_watches::ConsumerWatches;
 use super::rpc::{Depth, QueueRequest, QueueResponse};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
@@ -49,7 +49,7 @@ pub(crate) struct QueueManager {
     /// How often the dispatchers have woken up.
     #[cfg(test)]
     pub(super) dispatcher_passes: std::sync::atomic::AtomicUsize,
-    pub(crate) idle_consumers: IdleConsumers,
+    pub(crate) consumer_watches: ConsumerWatches,
     pub(super) seals: super::reservations::Seals,
     pub(super) capacity_reservations: super::reservations::ReservationTable,
     pub(crate) transactor: Transactor,
@@ -112,7 +112,7 @@ impl QueueManager {
             dispatchers: Dispatchers::default(),
             #[cfg(test)]
             dispatcher_passes: Default::default(),
-            idle_consumers: IdleConsumers::default(),
+            consumer_watches: ConsumerWatches::default(),
             seals: Default::default(),
             capacity_reservations: Default::default(),
             connections: Mutex::default(),

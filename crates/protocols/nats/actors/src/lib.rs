@@ -13,6 +13,7 @@
 //! - replaying the records rebuilds all states, reminders and stored replies.
 
 mod actor;
+mod connections;
 pub mod limits;
 mod quotas;
 mod response;

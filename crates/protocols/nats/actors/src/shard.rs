@@ -15,8 +15,8 @@ use share::UsageByOwner;
 use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
-use self::disconnects::{ActorsByConnection, Departures};
 use crate::actor::{Actor, QueuedCall, RunningWork, Work};
+use crate::connections::{ActorsByConnection, Departures};
 use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
     RETRY_MS_MAX, TIMERS_PER_TICK_MAX,

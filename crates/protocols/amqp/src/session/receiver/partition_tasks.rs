@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::events::SubscriptionId;
 use super::state::SharedChannelState;
 use super::subscription::{StreamPosition, SubscribedPartition, SubscriptionState};
-use crate::driver::idle_consumers::Leaders;
+use crate::driver::consumer_watches::Leaders;
 use crate::driver::rpc::{
     ConsumerOrigin, ConsumerView, FetchWait, QueueRequest, QueueResponse, StreamCursor, StreamStart,
 };
@@ -66,7 +66,7 @@ pub(super) async fn run_subscription(
     let mut leaders = connection.queue_manager().watch_leaders(&queue);
     let mut permission_checks = connection
         .queue_manager()
-        .idle_consumers
+        .consumer_watches
         .permission_checks
         .subscribe();
     loop {
