@@ -1,8 +1,8 @@
 //! The type parameters for openraft. Types that end up in files are our own.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use openraft::impls::leader_id_adv;
 use openraft::type_config::alias;
@@ -50,6 +50,7 @@ pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
     pub(crate) proposed: ProposedFlag,
+    pub(crate) encoded: EncodedRecords,
 }
 
 impl Batch {
@@ -58,9 +59,30 @@ impl Batch {
             base_version: base,
             records,
             proposed: ProposedFlag::default(),
+            encoded: EncodedRecords::default(),
         }
     }
 }
+
+/// The encoding of a batch's records, once it has been needed. It can hold credentials, so it is
+/// never shown.
+#[derive(Clone, Default)]
+pub(crate) struct EncodedRecords(pub(crate) Arc<OnceLock<Box<[u8]>>>);
+
+impl fmt::Debug for EncodedRecords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("EncodedRecords").finish_non_exhaustive()
+    }
+}
+
+/// It only repeats the records.
+impl PartialEq for EncodedRecords {
+    fn eq(&self, _: &EncodedRecords) -> bool {
+        true
+    }
+}
+
+impl Eq for EncodedRecords {}
 
 /// For openraft's log. It leaves out the records, which can hold credentials.
 impl fmt::Display for Batch {

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
+use super::consumer_watches::ConsumerWatches;
 use super::rpc::{Depth, QueueRequest, QueueResponse};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
@@ -44,6 +45,10 @@ const CONCURRENT_DELETIONS_MAX: usize = 64;
 pub(crate) struct QueueManager {
     pub(crate) internal_client: Arc<InternalClient>,
     pub(crate) dispatchers: Dispatchers,
+    /// How often the dispatchers have woken up.
+    #[cfg(test)]
+    pub(super) dispatcher_passes: std::sync::atomic::AtomicUsize,
+    pub(crate) consumer_watches: ConsumerWatches,
     pub(super) seals: super::reservations::Seals,
     pub(super) capacity_reservations: super::reservations::ReservationTable,
     /// The open connections, by their tokens.
@@ -102,6 +107,9 @@ impl QueueManager {
             started_at: internal_client.router.now(),
             internal_client,
             dispatchers: Dispatchers::default(),
+            #[cfg(test)]
+            dispatcher_passes: Default::default(),
+            consumer_watches: ConsumerWatches::default(),
             seals: Default::default(),
             capacity_reservations: Default::default(),
             connections: Mutex::default(),
