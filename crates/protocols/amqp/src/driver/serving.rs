@@ -116,11 +116,16 @@ impl QueueManager {
         validity: Validity,
     ) -> Result<QueueResponse> {
         let DispatcherRequest((topic, queue_id, partition_index), request) = dispatcher_request;
+        // Each request that shows a consumer alive counts for its node too. The node's silence
+        // wakes the dispatchers only once, and the consumer's has to be as long by then.
+        if matches!(
+            request,
+            QueueRequest::Attach(_) | QueueRequest::Fetch { .. } | QueueRequest::Update { .. }
+        ) {
+            self.record_heard_from(validity.sender);
+        }
         let fetch_wait = match request {
-            QueueRequest::Fetch { wait, .. } => {
-                self.record_heard_from(validity.sender);
-                Some(wait)
-            }
+            QueueRequest::Fetch { wait, .. } => Some(wait),
             _ => None,
         };
         let (sender, response) = oneshot::channel();
