@@ -13,6 +13,7 @@ use gateway::PartitionId;
 
 use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
 use super::index::FilterIndex;
+use super::owners::Remains;
 use super::owners::SessionOwners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
 use super::session::{Progress, Session, SessionHolder, SessionTask, Source, Subscription};
@@ -210,8 +211,12 @@ impl SessionTable {
             }
             _ => self.take(client_id),
         };
-        self.owners
-            .register(&peer.principal, expiry_seconds, changes);
+        let remains = if expiry_seconds == 0 && will.is_none() {
+            Remains::Nothing
+        } else {
+            Remains::StateOrWill
+        };
+        self.owners.register(&peer.principal, remains, changes);
 
         let birth = holder.token;
         let holder = Some(holder);

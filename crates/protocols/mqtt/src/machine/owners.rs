@@ -13,6 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, OWNER, decode_with_trailer};
 
+/// What is left of a session when its connection has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remains {
+    Nothing,
+    /// Its state or its will, which must not outlast its user's login.
+    StateOrWill,
+}
+
 /// What the policy says about a name. The default is its first user, without a password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Account {
@@ -112,13 +120,13 @@ impl SessionOwners {
     /// session. Comparing it with the security policy later shows whether the user was deleted.
     ///
     /// Two cases need no record. One is the default account, which a missing record stands for. The
-    /// other is a session that ends with its connection, if the user's name was never deleted
-    /// before (the default id).
-    pub(super) fn register(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
+    /// other is a session that leaves nothing behind its connection, if the user's name was never
+    /// deleted before (the default id).
+    pub(super) fn register(&mut self, principal: &str, remains: Remains, changes: &mut Changes) {
         let Some(current) = self.current(principal) else {
             return;
         };
-        if expiry_seconds == 0 && current.id == UserId::default() {
+        if remains == Remains::Nothing && current.id == UserId::default() {
             return;
         }
         if !self.stored.contains_key(principal) && current != Account::default() {
