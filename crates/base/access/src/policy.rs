@@ -513,11 +513,18 @@ impl Policy {
                     "An imported hash cannot replace a password that was set here.",
                 )?;
                 // An entry that is only updated does not count against the limit.
-                if self.users.contains_key(user) {
-                    return Ok(());
+                let bytes = self.users_and_acls_bytes();
+                match self.users.get(user) {
+                    Some(credentials) if credentials.contains_key(hash) => Ok(()),
+                    Some(_) => ensure_below(
+                        PolicyLimit::Bytes,
+                        bytes.saturating_sub(size::SECOND_HASH_SLACK_BYTES),
+                    ),
+                    None => {
+                        ensure_below(PolicyLimit::Users, self.users.len())?;
+                        ensure_below(PolicyLimit::Bytes, bytes)
+                    }
                 }
-                ensure_below(PolicyLimit::Users, self.users.len())?;
-                ensure_below(PolicyLimit::Bytes, self.users_and_acls_bytes())
             }
             PolicyChange::SetQuota { entity, kind, rate } => {
                 check_quota(entity, *kind, *rate)?;

@@ -10,6 +10,9 @@ use crate::limits::{
 };
 use crate::scram::{Credential, Credentials};
 
+/// How far second hashes may pass the limit on bytes, so that the last user still gets both.
+pub(super) const SECOND_HASH_SLACK_BYTES: usize = 1 << 20;
+
 /// A limit on the size of the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PolicyLimit {
