@@ -31,7 +31,9 @@ fn check(map: &SharedMap<u64, u64>, model: &BTreeMap<u64, u64>) {
 /// Returns a generator of pseudo-random numbers: a linear congruential one.
 fn numbers(mut state: u64) -> impl FnMut() -> u64 {
     move || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         state >> 33
     }
 }

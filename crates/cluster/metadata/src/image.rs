@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use access::Policy;
+use shared_map::SharedMap;
 use subjects::service::Services;
 use templates::TemplateCatalog;
 use uuid::Uuid;
-use shared_map::SharedMap;
 
 use self::broker::{BrokerImage, Directory};
 use self::settings::{ConfigResource, SharedValues};
