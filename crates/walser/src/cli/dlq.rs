@@ -17,8 +17,8 @@ pub(crate) enum DlqVerb {
     /// Send the records of open dead letters back to their source partitions.
     ///
     /// Every group that consumes the source topic receives the records again. To avoid that, send
-    /// them to another topic with --to. An interrupted run continues where it stopped. If a run was
-    /// killed, the next run may repeat the records of its last second.
+    /// them to another topic with --to. If a run is interrupted, run it again: it continues where
+    /// it stopped, and sends no record twice.
     Redrive(RedriveArgs),
     /// Mark open dead letters as discarded, without sending their records again.
     Discard(SettleArgs),
