@@ -419,7 +419,7 @@ fn record_replicated_offset(
     view: DecisionContext<'_>,
     (partition_at_epoch, offset): &(PartitionAtEpoch, i64),
 ) -> Result<(Vec<MetadataRecord>, ()), ControllerError> {
-    let (topic, partition) = elections::find_partition_at_epoch(view, *partition_at_epoch)?;
+    let (topic, partition) = checks::find_partition_at_epoch(view.image, *partition_at_epoch)?;
     let mut next = partition.clone();
     if partition.is_fully_in_sync() || is_injected(Mutant::SettlesWithoutAll) {
         next.election_state = next.election_state.with_replicated_offset(Offset(*offset));

@@ -5,6 +5,7 @@ use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::broker::BrokerImage;
 use crate::image::topic::{PartitionImage, TopicImage};
+use crate::placement_control::PartitionAtEpoch;
 
 /// Returns the broker if `epoch` is its current epoch.
 pub(super) fn check_broker_epoch(
@@ -41,4 +42,22 @@ pub(super) fn find_partition(
 
 pub(super) fn invalid_request(reason: String) -> ControllerError {
     ControllerError::InvalidRequest { reason }
+}
+
+/// Finds the partition that `target` names. Fails if its leader epoch is no longer the one in
+/// `target`.
+pub(super) fn find_partition_at_epoch(
+    image: &Image,
+    target: PartitionAtEpoch,
+) -> Result<(&TopicImage, &PartitionImage), ControllerError> {
+    let (topic, partition) = find_partition(image, target.topic, target.partition)?;
+    let requested_epoch = target.leader_epoch;
+    let current = partition.leader_epoch.0;
+    if requested_epoch != current {
+        return Err(ControllerError::FencedLeaderEpoch {
+            given: requested_epoch,
+            current,
+        });
+    }
+    Ok((topic, partition))
 }

@@ -4,13 +4,12 @@
 use records::{LeaderEpoch, Offset};
 
 use super::changes::{DecisionContext, set_leader};
-use super::checks::find_partition;
+use super::checks::{find_partition, find_partition_at_epoch};
 use super::mutant::{Mutant, is_injected};
 use super::partitions::{BrokerChange, DataLoss, apply_broker_change, elect_leader};
 use super::pending_changes::PendingChanges;
 use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
-use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::ForcedLeader;
 use crate::placement::{BrokerLoads, best_broker_for_replica};
 use crate::placement_control::PartitionAtEpoch;
@@ -144,7 +143,7 @@ fn force_leader(
         return Err(ControllerError::ElectionNotNeeded);
     }
 
-    let (topic, partition) = find_partition_at_epoch(view, choice.partition)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, choice.partition)?;
     let mut next = partition.clone();
     let mut records = Vec::new();
     let leader = match choice.leader {
@@ -221,7 +220,7 @@ pub(super) fn depose_leader(
     reporter: NodeId,
     target: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     if !partition.replicas.contains(&reporter) {
         return Ok(Vec::new());
     }
@@ -248,26 +247,8 @@ pub(super) fn bump_leader_epoch(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     let mut next = partition.clone();
     set_leader(&mut next, partition.leader);
     Ok(view.change_partition(topic, target.partition, next, None))
-}
-
-/// Finds the partition that `target` names. Fails if its leader epoch is no longer the one in
-/// `target`.
-pub(super) fn find_partition_at_epoch(
-    view: DecisionContext<'_>,
-    target: PartitionAtEpoch,
-) -> Result<(&TopicImage, &PartitionImage), ControllerError> {
-    let (topic, partition) = find_partition(view.image, target.topic, target.partition)?;
-    let requested_epoch = target.leader_epoch;
-    let current = partition.leader_epoch.0;
-    if requested_epoch != current {
-        return Err(ControllerError::FencedLeaderEpoch {
-            given: requested_epoch,
-            current,
-        });
-    }
-    Ok((topic, partition))
 }

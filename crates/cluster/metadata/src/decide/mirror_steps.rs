@@ -3,8 +3,7 @@
 use records::{LeaderEpoch, Offset};
 
 use super::changes::DecisionContext;
-use super::checks::{find_partition, invalid_request};
-use super::elections::find_partition_at_epoch;
+use super::checks::{find_partition, find_partition_at_epoch, invalid_request};
 use crate::controller_error::ControllerError;
 use crate::ids::TopicId;
 use crate::image::topic::{PartitionImage, TopicImage};
@@ -127,7 +126,7 @@ pub(super) fn apply_step(
     target: PartitionAtEpoch,
     step: &MirrorStep,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     let mirror = topic
         .mirror
         .as_ref()

@@ -11,8 +11,7 @@
 //! replicas ends only once the leader has confirmed that none is a straggler.
 
 use super::changes::{DecisionContext, set_leader};
-use super::checks::find_partition;
-use super::elections::find_partition_at_epoch;
+use super::checks::{find_partition, find_partition_at_epoch};
 use super::mutant::{Mutant, is_injected};
 use super::topics::check_assignments;
 use crate::controller_error::ControllerError;
@@ -161,7 +160,7 @@ pub(super) fn confirm_sync(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     let reassignment = topic
         .reassignments
         .get(&target.partition)

@@ -5,8 +5,7 @@
 //! a report, unless it needs all its replicas for that.
 
 use super::changes::{DecisionContext, set_leader};
-use super::checks::{find_partition, invalid_request};
-use super::elections::find_partition_at_epoch;
+use super::checks::{find_partition, find_partition_at_epoch, invalid_request};
 use super::pending_changes::PendingChanges;
 use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
@@ -87,7 +86,7 @@ fn remove_from_isr(
     node: NodeId,
     target: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     let mut next = partition.clone();
     next.isr = without(&partition.isr, node);
     let is_follower = partition.leader.is_some_and(|leader| leader != node);

@@ -4,8 +4,7 @@
 use records::Offset;
 
 use super::changes::DecisionContext;
-use super::checks::invalid_request;
-use super::elections::find_partition_at_epoch;
+use super::checks::{find_partition_at_epoch, invalid_request};
 use crate::controller_error::ControllerError;
 use crate::image::topic::TopicImage;
 use crate::placement_control::PartitionAtEpoch;
@@ -80,7 +79,7 @@ fn find_tiered_partition(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
 ) -> Result<(&TopicImage, Option<&RemoteLogRange>), ControllerError> {
-    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let (topic, partition) = find_partition_at_epoch(view.image, target)?;
     if !view.image.is_tiered(topic) {
         return Err(invalid_request("The topic is not tiered.".to_owned()));
     }

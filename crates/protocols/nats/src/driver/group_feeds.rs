@@ -9,20 +9,21 @@
 //! progress ends with its last member.
 
 mod dispatcher;
+mod requests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use broker::NodeId;
 use futures_util::future::join_all;
 use gateway::limits::SPREAD_WAIT;
-use gateway::{Kind, PartitionId, Result, StoredRecord, link};
-use serde::{Deserialize, Serialize};
+use gateway::{Kind, PartitionId, Result};
 use subjects::service::Mode;
 use tokio::sync::Notify;
 
 use self::dispatcher::Dispatcher;
-use super::group_progress::{PartitionProgress, SubjectKey};
+use self::requests::{CollectProgress, OfferEvents, Recipient, Refusals};
+use super::group_progress::PartitionProgress;
 use super::router::SubjectRouter;
 use super::routing::DeliveryKind;
 use super::signal::{Interest, InterestChange, NodeRequest};
@@ -30,42 +31,6 @@ use super::sink::{BufferLevel, Delivery, DeliveryBatch};
 use super::table::{
     DispatchedFeed, GroupFeed, GroupFeeds, RoutingTable, StoredPartition, Subscriber, WithTask,
 };
-
-/// Events for the members at one node, in the order of the log.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct OfferEvents {
-    partition: PartitionId,
-    epoch: i32,
-    events: Vec<OfferedEvent>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct OfferedEvent {
-    record: StoredRecord,
-    subject: SubjectKey,
-    recipients: Vec<Recipient>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Recipient {
-    group: Arc<str>,
-    /// The id of the member's subscription.
-    member: u64,
-}
-
-/// The first offset that each member has refused. It has refused all later ones too.
-type Refusals = BTreeMap<u64, i64>;
-
-link::request!(OfferEvents, "events.offer", Conditional, Data => Result<Refusals>);
-
-/// A new leader's request for a node's copy of the progress.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct CollectProgress {
-    partition: PartitionId,
-    epoch: i32,
-}
-
-link::request!(CollectProgress, "events.progress", Read, Data => Result<Vec<PartitionProgress>>);
 
 impl RoutingTable {
     /// Counts an interest of any node, if it is a group's member on stored events. The caller then
@@ -359,12 +324,5 @@ impl DispatchedFeed {
             feed: WithTask { state, task: None },
             led_epoch: None,
         }
-    }
-}
-
-impl OfferEvents {
-    fn refuse_all(&self) -> Refusals {
-        let recipients = self.events.iter().flat_map(|event| &event.recipients);
-        recipients.map(|recipient| (recipient.member, 0)).collect()
     }
 }

@@ -15,7 +15,7 @@ use gateway::following::ReadOutcome;
 use gateway::limits::{RETRY_BACKOFF, UNAVAILABLE_TIME_MAX};
 use gateway::{Position, Result, Rpc, StoredRecord, stored, unavailable};
 
-use super::{CollectProgress, OfferEvents, OfferedEvent, Recipient};
+use super::requests::{CollectProgress, OfferEvents, OfferedEvent, Recipient};
 use crate::driver::feeds::FETCH_WAIT;
 use crate::driver::group_progress::{Pass, SubjectKey, stable_hash};
 use crate::driver::router::SubjectRouter;
