@@ -13,7 +13,8 @@ from slow_nodes import EVENTS, FAULT_FILES, HEALTHY, environments
 from harness import publishing, rabbitmq
 from harness.ports import free_port
 
-LOAD = Load("1 KB, 1,000 a second", 3, 0, rate=1000)
+# The window is larger than what a connection sends during a stall.
+LOAD = Load("1 KB, 1,000 a second", 3, 50, rate=1000)
 SECONDS = 6
 STALL_SECONDS = 0.06
 # One disk stalls in each such period.
