@@ -1,8 +1,8 @@
 """The disks of three nodes stall in turn, while producers send at a fixed rate."""
 
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import cycle
 
@@ -44,7 +44,7 @@ def stalls() -> Iterator[None]:
         thread.join()
 
 
-CONDITIONS = {"healthy": nullcontext, "stalls": stalls}
+CONDITIONS: dict[str, Callable[[], AbstractContextManager[None]]] = {"healthy": nullcontext, "stalls": stalls}
 
 
 def row(title: str, run: Run) -> list[str]:
