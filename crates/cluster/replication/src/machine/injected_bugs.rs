@@ -27,7 +27,7 @@ pub(super) enum InjectedBug {
     CommittedRecordsAreTruncated,
     /// A follower that may have missed tombstones keeps its older records.
     LogWithoutTombstonesIsKept,
-    /// The leader commits what all have written, whoever has synced it.
+    /// The leader commits records that all replicas have written, even if too few have synced them.
     WriteCountsAsSync,
     /// The leader commits records that the straggler has not even written.
     StragglerNeedsNoWrite,

@@ -1,4 +1,4 @@
-//! Lets a consumer wait at an empty queue without timers or requests of its own.
+//! A consumer that waits at an empty queue needs no timers or requests of its own.
 //!
 //! Its fetch waits at the leader without a deadline. The node's maintenance does the rest for all
 //! consumers together:

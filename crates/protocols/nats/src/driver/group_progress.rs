@@ -130,7 +130,7 @@ impl PartitionProgress {
         self.groups.values().all(|progress| progress.head.is_some())
     }
 
-    /// Lets the groups that have not started begin at `offset`.
+    /// Starts each group that has no position yet at `offset`.
     pub(crate) fn start_new_groups(&mut self, offset: i64) {
         for progress in self.groups.values_mut() {
             progress.head.get_or_insert(offset);

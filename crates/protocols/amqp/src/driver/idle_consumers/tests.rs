@@ -99,7 +99,7 @@ impl Bench {
         }
     }
 
-    /// Lets time pass while [`OTHER_NODE`] sends its heartbeats.
+    /// Advances the clock while [`OTHER_NODE`] sends its heartbeats.
     async fn pass_with_heartbeats(&self, seconds: u32) {
         let link = self.connection.queue_manager().node().link();
         for _ in 0..seconds / 10 {

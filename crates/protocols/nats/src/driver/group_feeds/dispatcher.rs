@@ -46,7 +46,7 @@ pub(super) struct Dispatcher {
     has_unshared_progress: bool,
 }
 
-/// Who gets the events of one read.
+/// The recipients of the events of one read.
 #[derive(Default)]
 struct Plan {
     /// By group.
