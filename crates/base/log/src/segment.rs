@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use env::disk::OpenMode;
 use env::{Disk, File};
 use parking_lot::{Mutex, RwLock};
-use records::{BatchHeader, Offset, Timestamp};
+use records::{Batch, BatchHeader, Offset, Timestamp};
 
 use crate::damage::DamagedRegion;
 use crate::error::LogError;
@@ -423,6 +423,13 @@ impl Segment {
         }
     }
 
+    /// Like [`Segment::publish`], for a batch that [`Segment::batches`] has verified. A header
+    /// alone is not enough, because retention would delete records by a damaged timestamp.
+    pub fn publish_read(&self, batch: &Batch<'_>, index_interval_bytes: u32) {
+        let summary = BatchSummary::from_header(&batch.header);
+        self.publish(&[summary], index_interval_bytes);
+    }
+
     /// Sets the position of the next published batch, which is after a damaged part.
     fn set_position(&self, position: u32) {
         self.state.write().size = position;
@@ -605,23 +612,19 @@ impl Segment {
         is_inside_segment.then_some(index)
     }
 
-    /// Rebuilds the indexes from the batch headers in the file, by replaying them into a scratch
-    /// segment.
+    /// Rebuilds the indexes from the batches in the file, by replaying them into a scratch segment.
     fn build_index(&self, file: &dyn File) -> Result<SegmentIndex, LogError> {
         let segment_end = self.end();
         let path = self.path();
         let scratch = Segment::new_active(path.clone(), self.base_offset, Arc::new(NoFile));
-        let mut walk = self.headers(file, 0, segment_end.size);
-        while let Some((position, header)) = walk
+        let mut walk = self.batches(file, 0, segment_end.size);
+        while let Some((position, batch)) = walk
             .next()
             .map_err(|error| error.into_log_error(&path, scratch.end().next_offset))?
         {
             // The walk skips damaged parts, so the position may jump.
             scratch.set_position(position);
-            scratch.publish(
-                &[BatchSummary::from_header(&header)],
-                REBUILT_INDEX_INTERVAL_BYTES,
-            );
+            scratch.publish_read(&batch, REBUILT_INDEX_INTERVAL_BYTES);
         }
         Ok(scratch.index_snapshot())
     }

@@ -26,7 +26,7 @@ use crate::producers::ProducerStates;
 use crate::quarantine::Quarantine;
 use crate::rescan::{ProducerReplayState, can_replay_from_snapshot, replay_producer_state};
 use crate::segment::times::LastTimeEntry;
-use crate::segment::{BatchSummary, Segment, read_first_timestamp};
+use crate::segment::{Segment, read_first_timestamp};
 use crate::slice::DiskWait;
 use crate::throttle::Unthrottled;
 use crate::walk::HeaderWalk;
@@ -196,14 +196,14 @@ impl Log {
             offset_limit,
             position,
         );
-        let mut walk = active_segment.headers(&*file, active_segment.end().size, position);
+        let mut walk = active_segment.batches(&*file, active_segment.end().size, position);
         loop {
             active_segment.skip_damaged_region();
             let next_batch = walk
                 .next()
                 .map_err(|error| error.into_log_error(&path, active_segment.end().next_offset))?;
-            let Some((_, header)) = next_batch else { break };
-            active_segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
+            let Some((_, batch)) = next_batch else { break };
+            active_segment.publish_read(&batch, index_interval_bytes);
         }
         // There may be a gap before the first batch that goes.
         let end = active_segment.end().next_offset;
@@ -433,7 +433,7 @@ pub(crate) enum IndexTrust {
 }
 
 /// Initializes an empty `segment` from the entries of `index` for the batches before the offset
-/// `end` and the position `size`, so that the caller only has to read the headers after them. The
+/// `end` and the position `size`, so that the caller only has to read the batches after them. The
 /// last entry is left out, because that read adds it again. Leaves the segment empty if that entry
 /// does not point to a batch, or if the batches contradict the greatest timestamp of an unverified
 /// index.

@@ -129,6 +129,9 @@ impl Log {
         self.fence_dir_unless_transient(
             write().map_err(|error| LogError::from_write(&path, "repair", error)),
         )?;
+        for batch in batches(bytes).flatten() {
+            segment.include_timestamp_of(&batch.header);
+        }
         if !completes_range {
             repair.position = u32::try_from(end_position).unwrap_or(u32::MAX);
             repair.next_offset = next_offset;

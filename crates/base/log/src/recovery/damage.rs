@@ -166,7 +166,7 @@ impl LogRecovery<'_> {
         })
     }
 
-    /// Batches before this offset are trusted, and only their headers are read.
+    /// Index files are trusted for the batches before this offset.
     pub(super) fn trusted_end(&self) -> Offset {
         if self.is_clean {
             Offset::MAX

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use env::File;
 use env::disk::OpenMode;
-use records::{BatchHeader, Offset};
+use records::{Batch, BatchHeader, Offset};
 
 use super::opening::LogRecovery;
 use super::segments::SegmentFile;
 use crate::config::Durability;
 use crate::error::LogError;
 use crate::index::{self, SegmentIndex};
-use crate::segment::{BatchSummary, Segment, read_index_files};
+use crate::segment::{Segment, read_index_files};
 use crate::torn;
 use crate::truncate::{IndexTrust, resume_from_index};
 use crate::walk::{WalkError, to_usize};
@@ -34,9 +34,8 @@ pub(super) enum ReadAttempt {
 
 impl LogRecovery<'_> {
     /// Rebuilds a segment's indexes and end offset during recovery, and returns it with its open
-    /// file. Reads only the headers of trusted batches that the index files do not cover, and
-    /// verifies all later batches. An invalid batch after the durable end is a torn write, and is
-    /// truncated. One before it is an error.
+    /// file. Verifies all batches that the index files do not cover. An invalid batch after the
+    /// durable end is a torn write, and is truncated. One before it is an error.
     pub(super) fn scan_segment(
         &mut self,
         segment_file: &SegmentFile,
@@ -62,7 +61,7 @@ impl LogRecovery<'_> {
             self.remove_indexes(segment_file.base_offset)?;
         }
 
-        let mut walk = segment.headers(&*file, segment.end().size, segment_file.size);
+        let mut walk = segment.batches(&*file, segment.end().size, segment_file.size);
         loop {
             segment.skip_damaged_region();
             if segment.end().next_offset >= trusted_end {
@@ -74,7 +73,7 @@ impl LogRecovery<'_> {
                 .unwrap_or(Offset::MAX)
                 .min(self.durable_end_bound());
             let next_batch = walk.next().and_then(|next_batch| match next_batch {
-                Some((position, header))
+                Some((position, Batch { header, .. }))
                     if header.base_offset < segment.end().next_offset
                         || header.next_offset() > offset_limit =>
                 {
@@ -87,9 +86,7 @@ impl LogRecovery<'_> {
             match next_batch
                 .map_err(|error| error.into_log_error(path, segment.end().next_offset))?
             {
-                Some((_, header)) => {
-                    segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
-                }
+                Some((_, batch)) => segment.publish_read(&batch, index_interval_bytes),
                 None => break,
             }
         }
@@ -118,12 +115,7 @@ impl LogRecovery<'_> {
             });
 
             match next_batch {
-                Ok(Some((_, batch))) => {
-                    segment.publish(
-                        &[BatchSummary::from_header(&batch.header)],
-                        index_interval_bytes,
-                    );
-                }
+                Ok(Some((_, batch))) => segment.publish_read(&batch, index_interval_bytes),
                 Ok(None) => break,
                 Err(error @ WalkError::Io(_)) => {
                     return Err(error.into_log_error(path, segment_end.next_offset));

@@ -36,18 +36,31 @@ impl LastTimeEntry {
 impl Segment {
     /// The time from which retention and compaction count the segment's age: the timestamp of its
     /// newest record. If the records have no timestamp, or one before 1970, which some producers
-    /// send instead of none, this is the time of the last write to the file.
+    /// send instead of none, this is the time of the last write to the file. A damaged segment is
+    /// no older than that either, because its newest record may be the damaged one.
     pub fn largest_timestamp(
         &self,
         disk: &dyn Disk,
         cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
-        if let Some(max) = self.max_timestamp(disk, cache)?
-            && is_valid_timestamp(max.timestamp)
-        {
-            return Ok(max.timestamp);
+        let newest = self.max_timestamp(disk, cache)?.map(|max| max.timestamp);
+        match newest.filter(|newest| is_valid_timestamp(*newest)) {
+            Some(newest) if self.has_damage() => Ok(newest.max(self.last_modified(disk, cache)?)),
+            Some(newest) => Ok(newest),
+            None => self.last_modified(disk, cache),
         }
-        self.last_modified(disk, cache)
+    }
+
+    /// Raises the greatest timestamp to that of a repaired batch, which the indexes may have
+    /// skipped. If it is not known yet, it will be found in the batches.
+    pub fn include_timestamp_of(&self, header: &BatchHeader) {
+        if let Some(max) = &mut self.state.write().max_timestamp
+            && let Some(timestamp) = timestamp_of(header)
+            && max.is_none_or(|max| timestamp > max.timestamp)
+        {
+            let offset = header.last_offset();
+            *max = Some(MaxTimestamp { timestamp, offset });
+        }
     }
 
     /// The time of the last write to the file.
