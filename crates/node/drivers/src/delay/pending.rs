@@ -11,10 +11,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use coordinators::delay::{FiringKey, HalfOutcome, PendingMessageChange};
 use coordinators::queue::{DeadLetterBatch, DeadLetterCause, DeadRange};
+use log::{LogError, ReadError};
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 
-use super::error::{PendingMessageError, unavailable};
+use super::error::{PendingMessageError, ScheduleError, unavailable};
 use super::scan;
 use super::schedule::{DelaySchedule, DelayedBacklog};
 use super::workers::Delays;
@@ -291,6 +292,13 @@ impl Delays {
                             PendingMessageChange::Ended(offset, HalfOutcome::RolledBack),
                             None,
                         )?;
+                    }
+                    // The partition has moved or is deleted, which needs no operator.
+                    Err(
+                        error @ (ScheduleError::Log(LogError::Closed)
+                        | ScheduleError::Read(ReadError::Storage(LogError::Closed))),
+                    ) => {
+                        return Err(error.into());
                     }
                     // The half record stays open, because another replica may have it intact.
                     Err(error) => {
