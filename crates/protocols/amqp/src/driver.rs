@@ -25,4 +25,6 @@ pub(crate) mod rpc;
 mod sealing;
 mod serving;
 pub(crate) mod slots;
+#[cfg(test)]
+mod testing;
 pub(crate) mod traffic;

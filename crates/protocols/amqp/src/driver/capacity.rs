@@ -3,6 +3,9 @@
 //! The leader of the queue's partition 0 owns that capacity. A publisher reserves some before it
 //! appends, and releases it once a count of the queue includes its messages. Until then they may
 //! count twice, so a rejection waits for the reservations that may be its only reason.
+//!
+//! Reservations are not stored. A new leader asks all nodes for those that their publishers still
+//! hold.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +13,21 @@ use std::time::Duration;
 use broker::TopicId;
 use broker::topology::{Overflow, Queue};
 use env::clock::{Deadline, timeout_at};
+use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::link::{self, Validity};
-use gateway::{Result, unavailable};
+use gateway::{Kind, Result, unavailable};
+use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 
 use super::queue_manager::QueueManager;
-use super::reservations::{QueueReservations, QueueSize};
+use super::reservations::{Grant, QueueReservations, QueueSize};
 use super::rpc::{Depth, QueueRequest};
 
 /// How long a rejection waits for the release of other reservations.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new leader waits for a node's reservations, before it checks who is still alive.
+const INQUIRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reserves capacity for messages with these sizes, as far as they fit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,7 +38,15 @@ pub(super) struct ReserveCapacity {
     sizes: Vec<i64>,
 }
 // The response says for each message whether it fits.
-link::request!(ReserveCapacity, "amqp.reserve", IdempotentWrite, Data => Result<Vec<bool>>);
+link::request!(ReserveCapacity, "amqp.reserve", IdempotentWrite, Data => Result<(Vec<bool>, Grant)>);
+
+/// Asks a node how much capacity its publishers hold from leaders before this epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CountEarlierGrants {
+    topic: TopicId,
+    leader_epoch: LeaderEpoch,
+}
+link::request!(CountEarlierGrants, "amqp.grants", Read, Data => Result<QueueSize>);
 
 /// Ends a reservation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,6 +69,9 @@ impl Drop for CapacityReservation {
     /// Tells the leader of the queue's partition 0, in the background, to release the reserved
     /// capacity.
     fn drop(&mut self) {
+        let held = &self.queue_manager.capacity_reservations.held;
+        held.lock().remove(&(self.queue.topic, self.token));
+
         // If no message has fitted, the leader has reserved nothing. An empty list means that its
         // response is unknown.
         if !self.message_fits.is_empty() && !self.message_fits.contains(&true) {
@@ -113,10 +131,74 @@ impl QueueManager {
             token,
             sizes,
         };
-        reservation.message_fits = self
-            .call_partition_leader(queue, 0, &request, CALL_TIME_MAX)
-            .await?;
-        Ok(reservation)
+        loop {
+            let (message_fits, grant) = self
+                .call_partition_leader(queue, 0, &request, CALL_TIME_MAX)
+                .await?;
+            // The epoch is checked under the lock. A newer leader may have asked for this node's
+            // grants already, and would not learn of this one.
+            let mut held = self.capacity_reservations.held.lock();
+            if self.known_leader_epoch(queue.topic) <= Some(grant.leader_epoch) {
+                held.insert((queue.topic, token), grant);
+                reservation.message_fits = message_fits;
+                return Ok(reservation);
+            }
+        }
+    }
+
+    /// The leader epoch of a queue's partition 0 in this node's metadata.
+    fn known_leader_epoch(&self, topic: TopicId) -> Option<LeaderEpoch> {
+        let image = self.node().image();
+        Some(image.topic_by_id(topic)?.partition(0)?.leader_epoch)
+    }
+
+    /// Adds up the capacity that the publishers of all live nodes hold from earlier leaders. The
+    /// appends of a fenced node are void. Once nothing is left, no node is asked again.
+    async fn count_earlier_grants(&self, request: CountEarlierGrants) -> Result<QueueSize> {
+        let settled_epochs = &self.capacity_reservations.settled_epochs;
+        let settled_epoch = settled_epochs.lock().get(&request.topic).copied();
+        if settled_epoch.unwrap_or(LeaderEpoch::ZERO) == request.leader_epoch {
+            return Ok(QueueSize::default());
+        }
+
+        let image = self.node().image();
+        let router = &self.internal_client.router;
+        let calls = image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| router.call_node(broker.id, &request, INQUIRY_TIMEOUT));
+        let sizes = try_join_all(Vec::from_iter(calls)).await?;
+        let total = sizes
+            .into_iter()
+            .fold(QueueSize::default(), QueueSize::plus);
+
+        if total.messages == 0 {
+            let mut settled_epochs = settled_epochs.lock();
+            // Before the map grows, forget the queues that are deleted.
+            if settled_epochs.len() == settled_epochs.capacity() {
+                settled_epochs.retain(|topic, _| image.topic_by_id(*topic).is_some());
+            }
+            settled_epochs.insert(request.topic, request.leader_epoch);
+        }
+        Ok(total)
+    }
+
+    /// Handles [`CountEarlierGrants`]. Fails until this node knows the new leader, because it would
+    /// still accept the grants of the old one.
+    pub(super) async fn handle_count_earlier_grants(
+        self: Arc<QueueManager>,
+        request: CountEarlierGrants,
+    ) -> Result<QueueSize> {
+        let topic = request.topic;
+        let held = self.capacity_reservations.held.lock();
+        Kind::Unavailable.ensure(
+            self.known_leader_epoch(topic) >= Some(request.leader_epoch),
+            "a node does not know the queue's new leader yet",
+        )?;
+        Ok(held
+            .range((topic, 0)..=(topic, u64::MAX))
+            .filter(|(_, grant)| grant.leader_epoch < request.leader_epoch)
+            .fold(QueueSize::default(), |sum, (_, grant)| sum.plus(grant.size)))
     }
 
     /// Reserves capacity in a length-limited queue for a publisher, at the leader of the queue's
@@ -129,19 +211,19 @@ impl QueueManager {
         self: Arc<QueueManager>,
         request: ReserveCapacity,
         validity: Validity,
-    ) -> Result<Vec<bool>> {
+    ) -> Result<(Vec<bool>, Grant)> {
         let ReserveCapacity {
             topic,
             token,
             sizes,
         } = request;
-        self.leader_partition(topic, 0)?;
+        let leader_epoch = self.leader_partition(topic, 0)?.leader_epoch();
         let queue = self.node().image().topology().queue_of(topic).cloned();
         let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
 
         let reservations = self
             .capacity_reservations
-            .0
+            .granted
             .lock()
             .entry(topic)
             .or_default()
@@ -150,19 +232,27 @@ impl QueueManager {
         let reserve = async {
             let _counting = reservations.count_lock.lock().await;
             loop {
-                // Drops expired reservations, and the one that a retry of this request replaces.
+                // Drops expired reservations, the one that a retry of this request replaces, and
+                // those of earlier epochs, which their holders report.
                 reservations.by_token.send_modify(|by_token| {
-                    by_token.retain(|other_token, (_, validity)| {
-                        *other_token != token && self.node().link().check(validity).is_ok()
+                    by_token.retain(|other_token, (grant, validity)| {
+                        *other_token != token
+                            && grant.leader_epoch >= leader_epoch
+                            && self.node().link().check(validity).is_ok()
                     });
                 });
                 // The reservations are read before the stored messages, so that no message is
                 // missing from both.
                 let mut changes = reservations.by_token.subscribe();
+                let inquiry = CountEarlierGrants {
+                    topic,
+                    leader_epoch,
+                };
+                let earlier_size = self.count_earlier_grants(inquiry).await?;
                 let reserved_size = changes
                     .borrow()
                     .values()
-                    .fold(QueueSize::default(), |sum, (size, _)| sum.plus(*size));
+                    .fold(earlier_size, |sum, (grant, _)| sum.plus(grant.size));
                 let depth = self
                     .sum_depth(
                         &queue,
@@ -184,12 +274,13 @@ impl QueueManager {
                 if is_independent_of_reservations
                     || timeout_at(deadline, changes.changed()).await.is_none()
                 {
+                    let grant = Grant { size, leader_epoch };
                     if size.messages > 0 {
                         reservations
                             .by_token
-                            .send_modify(|by_token| _ = by_token.insert(token, (size, validity)));
+                            .send_modify(|by_token| _ = by_token.insert(token, (grant, validity)));
                     }
-                    return Ok(fits);
+                    return Ok((fits, grant));
                 }
             }
         };
@@ -206,10 +297,11 @@ impl QueueManager {
         &self,
         &ReleaseCapacity { topic, token }: &ReleaseCapacity,
     ) {
-        if let Some(reservations) = self.capacity_reservations.0.lock().get(&topic) {
+        if let Some(reservations) = self.capacity_reservations.granted.lock().get(&topic) {
+            // An unknown token wakes them too, because an earlier leader may have granted it.
             reservations
                 .by_token
-                .send_if_modified(|by_token| by_token.remove(&token).is_some());
+                .send_modify(|by_token| _ = by_token.remove(&token));
         }
         self.remove_unused_reservations(topic);
     }
@@ -217,7 +309,7 @@ impl QueueManager {
     /// Removes a queue's entry from the table of capacity reservations, if it is empty and no
     /// request is using it.
     fn remove_unused_reservations(&self, topic: TopicId) {
-        let mut table = self.capacity_reservations.0.lock();
+        let mut table = self.capacity_reservations.granted.lock();
         let is_unused = |reservations: &Arc<QueueReservations>| {
             Arc::strong_count(reservations) == 1 && reservations.by_token.borrow().is_empty()
         };
@@ -226,3 +318,6 @@ impl QueueManager {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

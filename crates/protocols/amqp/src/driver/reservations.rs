@@ -8,12 +8,14 @@ use broker::TopicId;
 use broker::topology::QueueArguments;
 use gateway::link::Validity;
 use parking_lot::Mutex;
+use records::LeaderEpoch;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use super::slots::DispatcherKey;
 
 /// A number of messages, and the bytes of their bodies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct QueueSize {
     pub(super) messages: i64,
     pub(super) bytes: i64,
@@ -57,17 +59,31 @@ impl QueueSize {
     }
 }
 
+/// Capacity that the leader of a queue's partition 0 has granted.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Grant {
+    pub(super) size: QueueSize,
+    pub(super) leader_epoch: LeaderEpoch,
+}
+
 /// The reservations in one queue, by their tokens. Each ends with the validity of its request.
 #[derive(Default)]
 pub(super) struct QueueReservations {
     /// Held from the count of the queue until the reservation is entered.
     pub(super) count_lock: tokio::sync::Mutex<()>,
-    pub(super) by_token: watch::Sender<BTreeMap<u64, (QueueSize, Validity)>>,
+    pub(super) by_token: watch::Sender<BTreeMap<u64, (Grant, Validity)>>,
 }
 
-/// The reservations of all queues that have any at this node.
+/// What this node knows of reservations. Each lock is held for a look-up.
 #[derive(Default)]
-pub(crate) struct ReservationTable(pub(super) Mutex<HashMap<TopicId, Arc<QueueReservations>>>);
+pub(crate) struct ReservationTable {
+    /// Those that it has granted as a leader.
+    pub(super) granted: Mutex<HashMap<TopicId, Arc<QueueReservations>>>,
+    /// Those that its own publishers hold, by queue and token.
+    pub(super) held: Mutex<BTreeMap<(TopicId, u64), Grant>>,
+    /// For each queue, the leader epoch in which it has found that no earlier grant is left.
+    pub(super) settled_epochs: Mutex<HashMap<TopicId, LeaderEpoch>>,
+}
 
 /// Identifies a seal: its partition, and a random number of the caller.
 pub(super) type SealId = (DispatcherKey, u64);

@@ -66,6 +66,9 @@ impl QueueManager {
             },
         );
         link.serve(self, QueueManager::handle_reserve_capacity);
+        self.internal_client
+            .router
+            .serve(self, QueueManager::handle_count_earlier_grants);
         link.serve(
             self,
             async |queue_manager: Arc<QueueManager>, request: ReleaseCapacity, _| {

@@ -1,93 +1,25 @@
 //! Waiting consumers cost no work, still get what arrives, and lose their messages when they die.
 
 use std::future::poll_fn;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, Endpoint, SecurityProtocol};
-use env::clock::{sleep, timeout};
-use env::sim::Sim;
+use env::clock::sleep;
 use gateway::transactions::Transactor;
-use gateway::{Agent, Gateway};
 use listeners::ConnectionWriter;
 use records::{BatchBuilder, Codec, Timestamp};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::AmqpAgent;
 use crate::driver::rpc::{AttachRequest, ConsumerUpdate, FetchWait, SubscriptionOptions};
-use crate::session::connection::{NewQueue, VhostConnection};
+use crate::driver::testing::{Bench, run};
 use crate::session::receiver::{FlowControl, Receiver, ReceiverEvent};
 
 /// The node from which the requests of a scripted consumer seem to come.
 const OTHER_NODE: NodeId = NodeId(77);
 const CONSUMER_ID: u64 = 1;
 
-/// A node with the queue `jobs`.
-struct Bench {
-    sim: Sim,
-    connection: VhostConnection,
-    queue: Arc<Queue>,
-}
-
-fn run(test: impl AsyncFnOnce(Bench)) {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let testing = async { test(Bench::start().await).await };
-    let limited = async { timeout(Duration::from_secs(1_000), Box::pin(testing)).await };
-    builder
-        .enable_all()
-        .build()
-        .unwrap()
-        .block_on(limited)
-        .unwrap();
-}
-
 impl Bench {
-    async fn start() -> Bench {
-        let sim = Sim::new(1);
-        let mut settings = Settings::new();
-        for flag in [
-            "log.dirs=/data",
-            "transaction.state.log.num.partitions=1",
-            "share.coordinator.state.topic.num.partitions=1",
-        ] {
-            settings.set_flag(flag).unwrap();
-        }
-        let config = BrokerConfig::from_settings(settings).unwrap();
-        let endpoint = Endpoint {
-            name: "PLAINTEXT".to_owned(),
-            host: "127.0.0.1".to_owned(),
-            port: 1,
-            security: SecurityProtocol::Plaintext,
-        };
-        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await;
-        let broker = starting.unwrap().finish().await.unwrap();
-
-        // Nothing here asks a Kafka front end.
-        let pipes = client::Pipes(Arc::new(|| {
-            env::net::Stream::Simulated(tokio::io::duplex(1).0)
-        }));
-        let gateway = Gateway::start(broker, pipes);
-        crate::attach(&gateway);
-        let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
-        let agent = AmqpAgent::new(Agent::new(gateway, caller, "test".into()));
-        let connection = agent.connect("/").unwrap();
-
-        let jobs = NewQueue {
-            name: "jobs",
-            is_durable: true,
-            ..NewQueue::default()
-        };
-        let (queue, _) = connection.declare_queue(jobs).await.unwrap();
-        Bench {
-            sim,
-            connection,
-            queue,
-        }
-    }
-
     /// Moves the node's clock and the runtime's timers ahead together.
     async fn pass_seconds(&self, seconds: u32) {
         for _ in 0..seconds {
