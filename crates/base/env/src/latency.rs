@@ -3,6 +3,7 @@
 //!
 //! All times are those of the monotonic clock. The lock is held for a few instructions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,6 +35,32 @@ pub struct DiskLatency {
     /// A small write, sync and read, which costs the same on every node. A node that is alone makes
     /// none.
     pub probes: Latency,
+}
+
+/// The start time of each operation that is under way, by a rising id. Unlike
+/// [`Latency::stalled_for`], it shows one that hangs while others end.
+#[derive(Debug, Default)]
+pub struct RunningOperations(Mutex<BTreeMap<u64, Duration>>);
+
+impl RunningOperations {
+    /// Runs `work`, which begins `now`, and lists it meanwhile.
+    pub fn track<T>(&self, now: Duration, work: impl FnOnce() -> T) -> T {
+        let mut start_times = self.0.lock();
+        let id = start_times.last_key_value().map_or(0, |(last, _)| last + 1);
+        start_times.insert(id, now);
+        drop(start_times);
+
+        let result = work();
+        self.0.lock().remove(&id);
+        result
+    }
+
+    /// How long the oldest operation has been running.
+    #[must_use]
+    pub fn oldest_duration(&self, now: Duration) -> Duration {
+        let oldest = self.0.lock().values().next().copied();
+        now.saturating_sub(oldest.unwrap_or(now))
+    }
 }
 
 impl Latency {

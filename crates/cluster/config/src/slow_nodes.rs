@@ -6,6 +6,10 @@ use metadata::Latencies;
 
 use crate::reader::SettingsReader;
 
+/// A read hangs after so many times `slow.node.stall.ms`. Opening a log after a crash also counts
+/// as a read, and can take some seconds.
+const STALLS_PER_HUNG_READ: u32 = 30;
+
 /// When the cluster goes on without a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowNodeConfig {
@@ -26,6 +30,7 @@ impl SlowNodeConfig {
                 sync: time("slow.node.sync.ms"),
                 timer: time("slow.node.delay.ms"),
                 round_trip: time("slow.node.delay.ms"),
+                read: time("slow.node.stall.ms").saturating_mul(STALLS_PER_HUNG_READ),
             },
             crash_recovery_wait: reader
                 .parsed::<i64>("crash.recovery.wait.ms")

@@ -13,8 +13,11 @@ pub struct Latencies {
     pub sync: Duration,
     /// How late its timers fire.
     pub timer: Duration,
-    /// A round trip to the voter that answers it most quickly.
+    /// A round trip to the voter that answers it most quickly, or over a slow link for which this
+    /// node has to give way.
     pub round_trip: Duration,
+    /// How long its oldest read has waited. A bad sector can hang one while the disk responds.
+    pub read: Duration,
 }
 
 /// Why a node is slow. The order of the variants is part of the metadata's format.
@@ -28,6 +31,8 @@ pub enum Symptom {
     StarvedProcess,
     /// See [`Latencies::round_trip`].
     SlowNetwork,
+    /// See [`Latencies::read`].
+    HungRead,
 }
 
 impl Latencies {
@@ -39,6 +44,7 @@ impl Latencies {
             Symptom::SlowDisk => self.sync,
             Symptom::StarvedProcess => self.timer,
             Symptom::SlowNetwork => self.round_trip,
+            Symptom::HungRead => self.read,
         }
     }
 
@@ -50,6 +56,7 @@ impl Latencies {
             Symptom::StarvedProcess,
             Symptom::SlowDisk,
             Symptom::SlowNetwork,
+            Symptom::HungRead,
         ]
         .into_iter()
         .filter(move |symptom| {
@@ -70,6 +77,7 @@ impl Latencies {
             sync: self.sync.saturating_mul(2),
             timer: self.timer.saturating_mul(2),
             round_trip: self.round_trip.saturating_mul(2),
+            read: self.read.saturating_mul(2),
         }
     }
 }
@@ -81,6 +89,7 @@ impl std::fmt::Display for Symptom {
             Symptom::SlowDisk => "a slow disk",
             Symptom::StarvedProcess => "too little CPU time",
             Symptom::SlowNetwork => "a slow or lossy network",
+            Symptom::HungRead => "a read that hangs",
         })
     }
 }

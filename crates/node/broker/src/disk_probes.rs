@@ -27,6 +27,9 @@ const HUNG_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// the task that disconnects clients when a disk hangs.
 pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
     let node = &replicas.node;
+    node.quorum
+        .monitor_reads(replicas.cold_reads.running.clone());
+
     let mut disks = BTreeMap::from_iter(
         replicas
             .log_dirs

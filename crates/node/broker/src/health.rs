@@ -140,7 +140,7 @@ impl Cluster {
     pub fn local_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let mut problems = self.bucket_problems();
-        problems.extend(self.slow_link_and_read_problems());
+        problems.extend(self.slow_link_problem());
         if let damaged @ 1.. = self.replicas.damaged_count() {
             problems.push(warning_problem(
                 "damaged",

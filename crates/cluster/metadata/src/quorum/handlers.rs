@@ -210,7 +210,7 @@ async fn dispatch_message(
             if let Some(from) = from {
                 node.latencies.record_report(from, *peer_latencies, now);
             }
-            Reply::Latencies(node.latencies.local(now))
+            Reply::Latencies(node.local_latencies(now))
         }
         Message::Announce { version } => {
             node.record_peer_version(*version);

@@ -26,9 +26,28 @@ impl Node {
     pub(super) fn latencies_of(&self, node: NodeId) -> Option<Latencies> {
         let now = self.contact.now();
         if node == self.id {
-            return Some(self.latencies.local(now));
+            return Some(self.local_latencies(now));
         }
         self.latencies.of_peer(node, now)
+    }
+
+    /// The latencies that this node reports.
+    pub(super) fn local_latencies(&self, now: Duration) -> Latencies {
+        let mut latencies = self.latencies.local(now);
+        if let Some((_, round_trip)) = self.slow_link(now) {
+            latencies.round_trip = round_trip;
+        }
+        latencies
+    }
+
+    /// The other end and the round trip of a slow link for which this node gives way. An observer
+    /// gives way to a voter, and a voter to one with a lower id. A demoted node needs no more room.
+    pub(super) fn slow_link(&self, now: Duration) -> Option<(NodeId, Duration)> {
+        let outranks = |voter: NodeId| {
+            (voter < self.id || !self.is_voter(self.id))
+                && self.published.image().demotion(voter).is_none()
+        };
+        self.latencies.slow_link(outranks, now)
     }
 
     /// Returns once another node is or was a member.
@@ -123,7 +142,7 @@ pub(super) async fn run(node: Arc<Node>) {
 /// A missing response is not recorded: the voter may be down, which says nothing about this node.
 async fn exchange_latencies(node: Arc<Node>, voter: NodeId) -> NodeId {
     let sent_at = node.contact.now();
-    let message = Message::Latencies(node.latencies.local(sent_at));
+    let message = Message::Latencies(node.local_latencies(sent_at));
     if let Ok(Reply::Latencies(peer_latencies)) = node.peers.call(voter, message, REPORT_TTL).await
     {
         let now = node.contact.now();

@@ -11,7 +11,7 @@ use crate::ids::NodeId;
 use crate::latencies::{Latencies, Symptom};
 
 /// An outlier takes at least so many times as long as the others.
-const TIMES_SLOWER: u32 = 5;
+pub(super) const TIMES_SLOWER: u32 = 5;
 /// A node is demoted when it has been an outlier for so long.
 const DEMOTE_AFTER: Duration = Duration::from_secs(2);
 /// A demotion ends when the node has been well for so long. Each relapse doubles that time, up to

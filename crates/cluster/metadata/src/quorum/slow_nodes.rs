@@ -37,16 +37,16 @@ impl Quorum {
         *self.inner.node.latencies.limits.lock() = limits;
     }
 
-    /// The recent round trip from this node to each voter.
+    /// Adds the reads that may wait for a disk to the latencies of this node.
+    pub fn monitor_reads(&self, reads: Arc<env::latency::RunningOperations>) {
+        self.inner.node.latencies.reads.get_or_init(|| reads);
+    }
+
+    /// The other end of a slow link, if that link makes this node count as slow.
     #[must_use]
-    pub fn round_trips(&self) -> Vec<(NodeId, std::time::Duration)> {
+    pub fn slow_link(&self) -> Option<NodeId> {
         let node = &self.inner.node;
-        let now = node.contact.now();
-        let round_trips = node.latencies.round_trips.lock();
-        round_trips
-            .iter()
-            .filter_map(|(voter, latency)| Some((*voter, latency.average(now)?)))
-            .collect()
+        node.slow_link(node.contact.now()).map(|(peer, _)| peer)
     }
 
     /// The recent latencies of a node. An observer knows only those of the voters and its own.

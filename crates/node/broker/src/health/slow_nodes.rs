@@ -5,9 +5,6 @@ use metadata::{Image, Latencies, NodeId, Symptom};
 use super::{HUNG_DISK_ADVICE, HealthProblem, warning_problem};
 use crate::cluster::Cluster;
 
-/// Opening a log after a crash also counts as a read, and can take some seconds.
-const HUNG_READ_MIN: std::time::Duration = std::time::Duration::from_secs(30);
-
 impl Cluster {
     pub(super) fn slow_node_problems(&self, image: &Image) -> Vec<HealthProblem> {
         image
@@ -22,37 +19,16 @@ impl Cluster {
         self.slowness_problem(&self.node.image(), self.node.id)
     }
 
-    /// Warnings about slowness that does not make this whole node count as slow: a slow network
-    /// link to one other node, or a single disk read that hangs.
-    pub(super) fn slow_link_and_read_problems(&self) -> Vec<HealthProblem> {
+    /// Names the link that makes this node count as slow, if only that link is.
+    pub(super) fn slow_link_problem(&self) -> Option<HealthProblem> {
+        self.local_slowness_problem()?;
         let node = self.node.id;
-        let limit = relaxed_limits(self.node.config().slow_nodes.limits).round_trip;
-        let image = self.node.image();
-        let is_slow = |node| self.slowness_problem(&image, node).is_some();
-
-        let mut problems = Vec::new();
-        for (peer, round_trip) in self.node.quorum.round_trips() {
-            // A limit of zero switches the check off. A slow node has a warning of its own.
-            if !limit.is_zero() && round_trip >= limit && !is_slow(node) && !is_slow(peer) {
-                let ms = round_trip.as_millis();
-                let summary = format!(
-                    "A round trip from node {node} to node {peer} takes {ms} ms. Writes to their partitions wait for that link."
-                );
-                problems.push(warning_problem(
-                    "slow_link",
-                    summary,
-                    advice_for(Symptom::SlowNetwork),
-                ));
-            }
-        }
-
-        let oldest_read = self.replicas.cold_reads.oldest_read_duration();
-        if oldest_read >= HUNG_READ_MIN {
-            let seconds = oldest_read.as_secs();
-            let summary = format!("A read on node {node} has waited for its disk for {seconds} s.");
-            problems.push(warning_problem("hung_read", summary, HUNG_DISK_ADVICE));
-        }
-        problems
+        let peer = self.node.quorum.slow_link()?;
+        let summary = format!(
+            "The link between node {node} and node {peer} is slow. Either end may be at fault."
+        );
+        let advice = advice_for(Symptom::SlowNetwork);
+        Some(warning_problem("slow_link", summary, advice))
     }
 
     /// The health problem of `node` if its disk, process or network is slower than the limits.
@@ -83,6 +59,7 @@ impl Cluster {
         let effect = match image.demotion(node) {
             _ if is_out_of_service => "It serves no clients.",
             Some(_) => "It is demoted, so it leads and is in sync only where it is needed.",
+            None if symptom == Symptom::HungRead => "Some of its consumers wait.",
             None => "Writes to its partitions wait for it.",
         };
         let summary = format!(
@@ -106,13 +83,14 @@ impl Cluster {
 /// controller has not judged slow.
 ///
 /// This check does not compare the node with others, so a machine that is merely busy must stay
-/// below the limits. The limit for a hung disk (`stall`) stays.
+/// below the limits. The limits for a hung disk and a hung read stay.
 fn relaxed_limits(limits: Latencies) -> Latencies {
     Latencies {
         stall: limits.stall,
         sync: 2 * limits.sync,
         timer: 5 * limits.timer,
         round_trip: 5 * limits.round_trip,
+        read: limits.read,
     }
 }
 
@@ -124,13 +102,14 @@ fn describe_latency(symptom: Symptom, latencies: Latencies) -> String {
         Symptom::SlowDisk => format!("a sync takes {} ms", time.as_millis()),
         Symptom::StarvedProcess => format!("its timers are {} ms late", time.as_millis()),
         Symptom::SlowNetwork => format!("a round trip takes {} ms", time.as_millis()),
+        Symptom::HungRead => format!("it has waited for {} s", time.as_secs()),
     }
 }
 
 /// What an operator should do about a symptom of a slow node.
 fn advice_for(symptom: Symptom) -> &'static str {
     match symptom {
-        Symptom::HungDisk => HUNG_DISK_ADVICE,
+        Symptom::HungDisk | Symptom::HungRead => HUNG_DISK_ADVICE,
         Symptom::SlowDisk => {
             "Check the disk and its IOPS limit. If this time is normal, raise slow.node.sync.ms."
         }

@@ -23,6 +23,7 @@ fn cluster(syncs_ms: &[u64]) -> LatencyComparison {
         sync: ms(20),
         timer: ms(40),
         round_trip: ms(40),
+        read: ms(30_000),
     };
     LatencyComparison {
         reports: reports.collect(),
@@ -76,6 +77,14 @@ fn only_a_minority_that_is_much_slower_is_demoted() {
     ] {
         check(kept, &[]);
     }
+}
+
+#[test]
+fn a_node_whose_read_hangs_is_demoted_until_it_returns() {
+    let changes = verdicts(cluster(&[2, 2, 2]), |all, second| {
+        first(all).read = Duration::from_secs(if second < 100 { second } else { 0 });
+    });
+    assert_eq!(changes, [(32, 1), (115, 1)]);
 }
 
 #[test]
