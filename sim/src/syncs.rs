@@ -2,7 +2,7 @@
 //!
 //! In this run, nothing fails, and each sync of a journal takes much longer than everything else.
 //! All workloads run at once, so a request also meets the commits of others. Afterwards, only one
-//! node at a time has slow syncs, and then the links between the nodes are slow instead.
+//! node at a time has slow syncs, and then one link is slow instead, and at last all of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::history;
 use crate::journal_file::{self, SYNC_TIME};
-use crate::network::Link;
+use crate::network::{Link, LinkState};
 use crate::world::World;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
@@ -21,6 +21,8 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(20);
 const STRAGGLER_MEASUREMENT_TIME: Duration = Duration::from_secs(4);
+/// Long enough for a demotion, and for the clients to find the new leaders.
+const DEMOTION_TIME: Duration = Duration::from_secs(10);
 /// How much longer than its syncs an acknowledgement may take. A commit waits for the one before
 /// it, and messages take time too.
 const RATIO_MAX: f64 = 1.4;
@@ -70,6 +72,7 @@ pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
         check_straggler_delays_nothing(world, node)?;
     }
     journal_file::set_slow_hosts([]);
+    check_slow_link_is_avoided(world)?;
 
     for link in nodes
         .clone()
@@ -102,8 +105,7 @@ fn measure_latencies(
 /// which leads some partitions and follows in the others.
 fn check_straggler_delays_nothing(world: &mut World, node: usize) -> Result<()> {
     for (name, mut latencies) in measure_latencies(world, STRAGGLER_MEASUREMENT_TIME)? {
-        latencies.sort();
-        let latency = latencies[latencies.len() * 9 / 10];
+        let latency = ninth_decile(&mut latencies);
         ensure!(
             latency < SYNC_TIME,
             "{name} takes {latency:?} while only node {node} syncs slowly"
@@ -113,6 +115,33 @@ fn check_straggler_delays_nothing(world: &mut World, node: usize) -> Result<()> 
         "no acknowledgement waits for the syncs of node {node}"
     ));
     Ok(())
+}
+
+/// Makes the link between the last two nodes slow, and checks that nine of ten produces soon do
+/// not wait for it.
+fn check_slow_link_is_avoided(world: &mut World) -> Result<()> {
+    let last = world.plan.size;
+    for (from, to) in [(last - 1, last), (last, last - 1)] {
+        let slow_down = |quality: &mut LinkState| quality.latency = Some(ROUND_TRIP / 2);
+        world.network.update_link(Link { from, to }, slow_down);
+    }
+    world.run_for(DEMOTION_TIME)?;
+
+    let latency = measure_latencies(world, STRAGGLER_MEASUREMENT_TIME)?
+        .get_mut("Kafka produce")
+        .map(|latencies| ninth_decile(latencies))
+        .context("no produce is acknowledged beside a slow link")?;
+    ensure!(
+        latency < ROUND_TRIP,
+        "a produce takes {latency:?} while only one link is slow"
+    );
+    history::print("no produce waits for a single slow link");
+    Ok(())
+}
+
+fn ninth_decile(latencies: &mut [Duration]) -> Duration {
+    latencies.sort();
+    latencies[latencies.len() * 9 / 10]
 }
 
 /// Runs the simulation, and checks that the median latency of each named acknowledgement is its
