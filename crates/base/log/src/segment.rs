@@ -471,10 +471,10 @@ impl Segment {
             IndexLocation::Active(index) => {
                 let mut index = index.clone();
                 if let Some(max) = state.max_timestamp.flatten() {
-                    index.push_time(
-                        max.timestamp,
-                        to_relative_offset(self.base_offset, max.offset),
-                    );
+                    let offset = to_relative_offset(self.base_offset, max.offset);
+                    // The newest batch may be a repaired one, before the last entries.
+                    index.times.retain(|entry| entry.relative_offset <= offset);
+                    index.push_time(max.timestamp, offset);
                 }
                 index
             }

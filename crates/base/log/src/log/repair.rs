@@ -16,6 +16,8 @@ use records::{Offset, batches};
 use super::Log;
 use crate::damage::DamagedRange;
 use crate::error::LogError;
+use crate::segment::Segment;
+use crate::{files, names};
 
 /// The progress of the repair of one damaged range, which is overwritten from its beginning on.
 #[derive(Debug)]
@@ -116,6 +118,7 @@ impl Log {
             return Ok(RepairOutcome::Rejected);
         };
 
+        self.include_timestamps(segment, bytes)?;
         let path = segment.path();
         let write = || {
             let file = self.env.disk.open(&path, OpenMode::Write)?;
@@ -129,9 +132,6 @@ impl Log {
         self.fence_dir_unless_transient(
             write().map_err(|error| LogError::from_write(&path, "repair", error)),
         )?;
-        for batch in batches(bytes).flatten() {
-            segment.include_timestamp_of(&batch.header);
-        }
         if !completes_range {
             repair.position = u32::try_from(end_position).unwrap_or(u32::MAX);
             repair.next_offset = next_offset;
@@ -151,6 +151,21 @@ impl Log {
         );
         self.retain_damaged_ranges(|range| range != damage)?;
         Ok(RepairOutcome::Complete)
+    }
+
+    /// Makes a segment's age count the batches in `bytes`. Removes its time index if that would
+    /// hide one of them after a restart.
+    fn include_timestamps(&self, segment: &Segment, bytes: &[u8]) -> Result<(), LogError> {
+        let disk = &*self.env.disk;
+        // A sealed segment loads its greatest timestamp on demand.
+        segment.max_timestamp(disk, &self.segment_cache)?;
+        for batch in batches(bytes).flatten() {
+            if segment.include_timestamp_of(&batch.header) {
+                files::remove(disk, &segment.path_with_extension(names::TIME_INDEX))?;
+                self.sync_partition_dir()?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the log may have missed the end of a transaction, because its state was rebuilt

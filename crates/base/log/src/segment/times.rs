@@ -52,15 +52,18 @@ impl Segment {
     }
 
     /// Raises the greatest timestamp to that of a repaired batch, which the indexes may have
-    /// skipped. If it is not known yet, it will be found in the batches.
-    pub fn include_timestamp_of(&self, header: &BatchHeader) {
+    /// skipped. Returns whether that batch lies before the one that was taken for the newest, where
+    /// [`Segment::confirms_time_entry`] does not look.
+    pub fn include_timestamp_of(&self, header: &BatchHeader) -> bool {
         if let Some(max) = &mut self.state.write().max_timestamp
             && let Some(timestamp) = timestamp_of(header)
             && max.is_none_or(|max| timestamp > max.timestamp)
         {
             let offset = header.last_offset();
-            *max = Some(MaxTimestamp { timestamp, offset });
+            let replaced = max.replace(MaxTimestamp { timestamp, offset });
+            return replaced.is_some_and(|replaced| replaced.offset > offset);
         }
+        false
     }
 
     /// The time of the last write to the file.

@@ -878,3 +878,40 @@ fn a_truncation_and_a_rebuilt_index_take_no_damaged_timestamp() {
     crate::files::remove(&*sim.disk, &index).unwrap();
     assert!(keeps_records(&Bench::on(sim, config())), "without an index");
 }
+
+#[test]
+fn a_repaired_batch_that_is_newer_than_later_ones_counts_after_a_restart() {
+    let config = || LogConfig {
+        retention_ms: Some(86_400_000),
+        segment_ms: u64::MAX,
+        index_interval_bytes: 1,
+        ..config()
+    };
+    let bench = Bench::new(config());
+    let old_batch = bench.builder(&["1"]).build().unwrap();
+    bench.sim.clock.advance(std::time::Duration::from_hours(48));
+    bench.append(&["0"]);
+    let intact = bench.bytes();
+    for _ in 0..3 {
+        bench.produce(&old_batch).unwrap();
+    }
+    bench.dir.checkpoint().unwrap();
+    bench.sim.disk.crash(CrashLoss::Nothing);
+    backdate(&bench, 0);
+
+    let restart = |bench: Bench| {
+        let sim = bench.sim.clone();
+        drop(bench);
+        Bench::on(sim, config())
+    };
+    let bench = restart(bench);
+    bench.append(&["4"]);
+    bench.dir.checkpoint().unwrap();
+    let mut repair = RangeRepair::new(bench.log.damaged_ranges().remove(0));
+    let outcome = bench.log.repair(&mut repair, &intact);
+    assert_eq!(outcome.unwrap(), RepairOutcome::Complete);
+    bench.dir.close().unwrap();
+
+    let report = restart(bench).log.apply_retention().unwrap();
+    assert_eq!(report.segments_deleted, 0);
+}
