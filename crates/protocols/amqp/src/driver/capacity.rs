@@ -163,10 +163,16 @@ impl QueueManager {
 
         let image = self.node().image();
         let router = &self.internal_client.router;
-        let calls = image
-            .brokers()
-            .filter(|broker| !broker.fenced)
-            .map(|broker| router.call_node(broker.id, &request, INQUIRY_TIMEOUT));
+        let request = &request;
+        let live_brokers = image.brokers().filter(|broker| !broker.fenced);
+        let live_nodes = Vec::from_iter(live_brokers.map(|broker| broker.id));
+        let calls = live_nodes.into_iter().map(|node| async move {
+            match router.call_node(node, request, INQUIRY_TIMEOUT).await {
+                // A node that is built without AMQP has no publishers.
+                Err(error) if error.is(Kind::Unsupported) => Ok(QueueSize::default()),
+                size => size,
+            }
+        });
         let sizes = try_join_all(Vec::from_iter(calls)).await?;
         let total = sizes
             .into_iter()
