@@ -14,6 +14,7 @@ mod fleet;
 mod folders;
 mod founding;
 mod health;
+mod late_trims;
 mod letters;
 mod members;
 mod mounts;

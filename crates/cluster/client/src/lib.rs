@@ -49,7 +49,7 @@ pub use node::{
     ReplicaFetchError, ReplicaPartitionResponse, ReplicaPosition, ReplicaRecords, open_node_stream,
 };
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};
-pub use options::{ClientOptions, Login, PendingToken, Pipes, TokenSource};
+pub use options::{ClientOptions, Dialer, Login, PendingToken, Pipes, TokenSource};
 pub use producer::Producer;
 pub use producer::delivery::{Delivered, Delivery};
 pub use producer::options::{Acks, ProducerOptions};

@@ -20,6 +20,18 @@ impl Debug for Pipes {
     }
 }
 
+/// Opens the connection to an address without the network, or returns `None` to use the network.
+#[derive(Clone)]
+pub struct Dialer(pub Arc<Dial>);
+
+type Dial = dyn Fn(&str) -> Option<env::net::Stream> + Send + Sync;
+
+impl Debug for Dialer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Dialer")
+    }
+}
+
 /// Options of connections and of everything built on them.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
@@ -27,8 +39,8 @@ pub struct ClientOptions {
     pub client_id: String,
     /// How to log in. TLS comes with the network of the `Env`.
     pub login: Option<Login>,
-    /// An address that is reached without the network.
-    pub in_process_broker: Option<(String, Pipes)>,
+    /// How a client inside a node reaches some addresses.
+    pub dialer: Option<Dialer>,
     /// Time limit for connecting, including version negotiation.
     pub connect_timeout: Duration,
     /// Time limit for a request that does not wait on the server by design.
@@ -52,7 +64,7 @@ impl Default for ClientOptions {
         ClientOptions {
             client_id: "walser".to_owned(),
             login: None,
-            in_process_broker: None,
+            dialer: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             frame_len_max: 128 * 1024 * 1024,

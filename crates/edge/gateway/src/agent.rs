@@ -8,12 +8,13 @@ use broker::access::{Action, QuotaKind, RETRY_PREFIX, Resource, ResourceKind};
 use broker::activity;
 use broker::admin::{AdminError, AdminOperation, ExecutionMode, QuotaEnforcement, Requester};
 use broker::budget::DeliveryReservation;
-use broker::is_internal;
 use broker::security::{Caller, ClientQuota, ClientThrottle, LogoutWatcher};
+use broker::{TopicId, is_internal};
 
 use crate::error::{Error, Kind, Result, incomplete_response};
 use crate::flow::WriteFlow;
 use crate::gateway::Gateway;
+use crate::kafka_writes::WriteConditions;
 
 /// A client of the cluster that acts on behalf of one caller, subject to that caller's ACLs and
 /// quotas.
@@ -22,6 +23,8 @@ pub struct Agent {
     pub(crate) gateway: Arc<Gateway>,
     caller: Caller,
     pub(crate) client_id: Arc<str>,
+    /// The node's epoch when the caller's request arrived.
+    epoch: link::NodeEpoch,
 }
 
 impl Agent {
@@ -34,10 +37,29 @@ impl Agent {
         }
         activity::record_client_id(&client_id);
         Agent {
+            epoch: gateway.router.link().epoch(),
             gateway,
             caller,
             client_id,
         }
+    }
+
+    /// This agent for a request that has just arrived on a connection which outlasts a fencing.
+    #[must_use]
+    pub fn for_new_request(&self) -> Agent {
+        Agent {
+            epoch: self.gateway.router.link().epoch(),
+            ..self.clone()
+        }
+    }
+
+    /// A Kafka client whose requests are void once this node has been fenced, or `topic` deleted.
+    pub(crate) async fn kafka_writer(&self, topic: Option<TopicId>) -> Result<client::Cluster> {
+        let epoch = self.epoch;
+        let clients = &self.gateway.kafka_clients;
+        clients
+            .connect_for_writes(WriteConditions { epoch, topic })
+            .await
     }
 
     /// The gateway.

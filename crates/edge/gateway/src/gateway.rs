@@ -54,7 +54,7 @@ impl Gateway {
         });
         let internal_client = Arc::new(InternalClient::new(router.clone(), broker.guard().clone()));
 
-        let kafka_clients = Arc::new(KafkaClientPool::new(node.clone(), pipes));
+        let kafka_clients = KafkaClientPool::new(node.clone(), pipes);
         let stats_collector = Arc::new(StatsCollector::new(
             broker.clone(),
             kafka_clients.clone(),

@@ -20,6 +20,7 @@ mod flow;
 pub mod following;
 mod gateway;
 mod idempotency;
+mod kafka_writes;
 mod leader;
 pub mod limits;
 mod operations;

@@ -1,5 +1,6 @@
 //! Sends Kafka requests to the nodes of the cluster, with a node's permissions: for whole batches,
-//! and for administration. They pass the checks of Kafka's handlers.
+//! and for administration. They pass the checks of Kafka's handlers. Those that change something
+//! travel over the link (`kafka_writes`).
 //!
 //! This node is reached through a pipe, because its advertised address may not work from inside a
 //! container. A connection carries one request at a time, so a waiting fetch blocks no other
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::{Node, NodeId, TopicId, TopicImage};
-use client::{ClientOptions, Cluster, Connection, Isolation, Pipes};
+use client::{ClientOptions, Cluster, Connection, Dialer, Isolation, Pipes};
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -18,6 +19,7 @@ use wire::Request;
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use crate::error::{Kind, Result, check_error_code, incomplete_response, not_found};
+use crate::kafka_writes::{self, KafkaWrite, WriteConditions};
 use crate::limits::{NODE_TIMEOUT, RETRY_TIMEOUT};
 
 /// Unused connections that are kept for each node.
@@ -38,6 +40,7 @@ pub type Offsets = BTreeMap<i32, i64>;
 
 pub(crate) struct KafkaClientPool {
     node: Arc<Node>,
+    pipes: Pipes,
     options: ClientOptions,
     idle_connections: Mutex<HashMap<NodeId, Vec<Connection>>>,
     fetch_permits: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
@@ -55,23 +58,59 @@ impl KafkaClientFactory {
 }
 
 impl KafkaClientPool {
-    pub fn new(node: Arc<Node>, pipes: Pipes) -> KafkaClientPool {
+    pub fn new(node: Arc<Node>, pipes: Pipes) -> Arc<KafkaClientPool> {
+        let local_address = node.address_of(node.id);
+        let local_pipes = pipes.clone();
+        let dial = move |address: &str| {
+            (local_address.as_deref() == Some(address)).then(|| local_pipes.0())
+        };
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
             request_timeout: NODE_TIMEOUT,
-            in_process_broker: node
-                .address_of(node.id)
-                .map(|local_address| (local_address, pipes)),
+            dialer: Some(Dialer(Arc::new(dial))),
             // Brokers without authentication exempt such client ids from quotas. The caller was
             // charged already.
             ..ClientOptions::named("walser-broker-http")
         };
-        KafkaClientPool {
+        let pool = Arc::new(KafkaClientPool {
             node,
+            pipes,
             options,
             idle_connections: Mutex::default(),
             fetch_permits: Mutex::default(),
-        }
+        });
+        let handle = async |pool: Arc<KafkaClientPool>, request: KafkaWrite, _| {
+            request.handle(&pool.node, &pool.pipes).await
+        };
+        pool.node.link().serve(&pool, handle);
+        pool
+    }
+
+    /// A client like [`KafkaClientPool::connect_to_cluster`], whose requests take effect only
+    /// while `conditions` hold.
+    #[env::boxed]
+    pub async fn connect_for_writes(&self, conditions: WriteConditions) -> Result<Cluster> {
+        let is_current = conditions.epoch.is_current(self.node.link().epoch());
+        Kind::Unavailable.ensure(is_current, link::Rejection::StaleEpoch)?;
+
+        let node = self.node.clone();
+        let dial = move |address: &str| {
+            let image = node.image();
+            let mut ids = image.brokers().map(|broker| broker.id);
+            // An unknown address must not fall back to the network. No node has the id -1.
+            let to = ids.find(|id| node.address_of(*id).as_deref() == Some(address));
+            Some(kafka_writes::connect(
+                node.clone(),
+                to.unwrap_or(NodeId(-1)),
+                conditions,
+            ))
+        };
+        let options = ClientOptions {
+            dialer: Some(Dialer(Arc::new(dial))),
+            ..self.options.clone()
+        };
+        let local_address = self.address(self.node.id)?;
+        Ok(Box::pin(Cluster::connect(&self.node.env, &local_address, options)).await?)
     }
 
     /// A client for one request that needs coordinators. It starts with empty caches.

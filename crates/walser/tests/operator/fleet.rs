@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::{Broker, Launched, Refusal, Sandbox, disk, finished, walser, without_umask};
 
 const PORT: u16 = 19_092;
-const HTTP_PORT: u16 = 19_644;
+pub const HTTP_PORT: u16 = 19_644;
 
 /// What does not happen within this time never will.
 const PATIENCE: Duration = Duration::from_secs(45);

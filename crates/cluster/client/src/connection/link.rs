@@ -35,17 +35,16 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Connects to `address`, through an in-process pipe if the broker runs in this process. Starts
-    /// the connection's writer and reader tasks.
+    /// Connects to `address`, through the dialer of `options` if that knows it. Starts the
+    /// connection's writer and reader tasks.
     pub(super) async fn open(
         env: &Env,
         address: &str,
         options: &ClientOptions,
     ) -> Result<Self, ClientError> {
-        let stream = match &options.in_process_broker {
-            // `pipes` holds the function that opens such a pipe.
-            Some((local_address, pipes)) if local_address == address => pipes.0(),
-            _ => io::connect(&env.net, address).await?,
+        let stream = match options.dialer.as_ref().and_then(|dialer| dialer.0(address)) {
+            Some(stream) => stream,
+            None => io::connect(&env.net, address).await?,
         };
         // A layered stream is one with TLS on top.
         let has_tls = matches!(stream, env::net::Stream::Layered(_));

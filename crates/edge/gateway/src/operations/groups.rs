@@ -21,12 +21,6 @@ use crate::stored::TopicAndPartition;
 pub type CommittedOffsets = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
 
 impl Agent {
-    async fn admin_client(&self) -> Result<Admin> {
-        Ok(Admin::new(
-            &self.gateway.kafka_clients.connect_to_cluster().await?,
-        ))
-    }
-
     /// Adds a topic to a share group at its coordinator, so that tools show the group's lag in it.
     #[env::boxed]
     pub async fn register_share_topic(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
@@ -110,7 +104,7 @@ impl Agent {
         self.gateway
             .topic(OFFSETS_TOPIC)
             .map_err(|_| not_found("group", name))?;
-        let admin = self.admin_client().await?;
+        let admin = Admin::new(&self.gateway.kafka_clients.connect_to_cluster().await?);
         let mut group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
                 return Err(not_found("group", name));
@@ -169,7 +163,7 @@ impl Agent {
             self.require(Action::Read, Resource::topic(&topic_partition.topic))
         })?;
 
-        let admin = self.admin_client().await?;
+        let admin = Admin::new(&self.kafka_writer(None).await?);
         let outcome = match kind {
             GroupKind::Share => admin.set_share_offsets(name, offsets).await,
             _ => admin.set_group_offsets(name, offsets).await,
@@ -182,7 +176,8 @@ impl Agent {
     #[env::boxed]
     pub async fn delete_group(&self, name: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(name))?;
-        let outcome = self.admin_client().await?.delete_group(name).await;
+        let admin = Admin::new(&self.kafka_writer(None).await?);
+        let outcome = admin.delete_group(name).await;
         self.gateway.stats_collector().invalidate();
         self.audit("DeleteGroups", name, outcome.map_err(Into::into))
     }

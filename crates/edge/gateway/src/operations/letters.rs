@@ -7,7 +7,7 @@ use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::admin::ExecutionMode;
 use broker::security::DeadLetterFilter;
-use client::{Cluster, ConsumedRecord};
+use client::ConsumedRecord;
 use dead_letters::{
     ConsumedDeadLetters, DeadLetter, DeadLetterReader, LEDGER_TOPIC, OriginalFinder,
     PartitionRange, SettlementCounts, SettlementRun, SourcePosition, StampPolicy,
@@ -30,7 +30,6 @@ const CONCURRENT_COUNTS_MAX: usize = 16;
 pub struct DeadLetterCursor<'a> {
     agent: &'a Agent,
     topic: &'a TopicImage,
-    cluster: Cluster,
     reader: DeadLetterReader,
     /// Set if the caller is denied some of the topic's sources.
     filter: Option<DeadLetterFilter>,
@@ -62,7 +61,6 @@ impl Agent {
         Ok(DeadLetterCursor {
             agent: self,
             topic,
-            cluster,
             reader,
             filter,
             originals,
@@ -239,7 +237,8 @@ impl<'a> DeadLetterCursor<'a> {
         self.agent
             .require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
         let stamp_policy = self.agent.stamp_policy();
-        let settlement = SettlementRun::begin(&self.cluster, action, stamp_policy, dry_run).await?;
+        let writer = self.agent.kafka_writer(Some(self.topic.id)).await?;
+        let settlement = SettlementRun::begin(&writer, action, stamp_policy, dry_run).await?;
         self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }

@@ -95,11 +95,12 @@ impl Agent {
         start_offsets: &[(i32, i64)],
     ) -> Result<()> {
         self.require_topic_change(Action::Delete, &topic.name)?;
+        let writer = self.kafka_writer(Some(topic.id)).await?;
         let mut trimmed = Vec::new();
         let mut outcome = Ok(());
         for &(partition, start_offset) in start_offsets {
             match retry_while_unavailable(|| {
-                self.delete_partition_records(topic, partition, start_offset)
+                self.delete_partition_records(&writer, topic, partition, start_offset)
             })
             .await
             {
@@ -129,6 +130,7 @@ impl Agent {
     /// `offset`.
     async fn delete_partition_records(
         &self,
+        writer: &client::Cluster,
         topic: &TopicImage,
         partition: i32,
         offset: i64,
@@ -147,10 +149,9 @@ impl Agent {
                 .try_into()
                 .unwrap_or(i32::MAX),
         };
-        let kafka_clients = &self.gateway.kafka_clients;
-        let response = kafka_clients
-            .send_request(kafka_clients.leader(topic.id, partition)?, &request)
-            .await?;
+        let leader = self.gateway.kafka_clients.leader(topic.id, partition)?;
+        let connection = writer.connect_to_node(leader.0).await?;
+        let response = connection.send(&request).await?;
         let result = response
             .topics
             .first()

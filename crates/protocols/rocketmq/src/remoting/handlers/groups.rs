@@ -43,7 +43,7 @@ pub(crate) fn update_group(call: &Call) -> Result<Frame> {
 /// Deletes a group with its retry topic. A group that does not exist counts as deleted.
 pub(crate) async fn delete_group(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("groupName")?, Action::Delete)?;
-    match call.agent.delete_group(&group).await {
+    match call.agent.for_new_request().delete_group(&group).await {
         Err(error) if !error.is(Kind::NotFound) => Err(error.into()),
         _ => Ok(Frame::default()),
     }
