@@ -442,7 +442,7 @@ impl TemplateCatalog {
     }
 
     /// Returns the changes that rebuild this catalogue of notification templates, for a metadata
-    /// snapshot. An unused one has none, so that an earlier release can read the snapshot.
+    /// snapshot. An unused one has none.
     pub fn to_changes(&self) -> impl Iterator<Item = CatalogChange> {
         let versions = self.templates.values().flat_map(|template| {
             template

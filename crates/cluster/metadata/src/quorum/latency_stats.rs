@@ -64,8 +64,8 @@ impl LatencyStats {
 
     /// The slowest link for which this node has to give way, with its round trip.
     ///
-    /// If only one link is slow, nothing shows which end is at fault, but no commit crosses it once
-    /// either end is demoted. `outranks` says whether a voter stays. An end that is slow itself
+    /// If only one link is slow, nothing shows which end is at fault, but it helps to demote
+    /// either. `outranks` says whether a voter stays. An end that is slow itself
     /// explains the link.
     pub(super) fn slow_link(
         &self,

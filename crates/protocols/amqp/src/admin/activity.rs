@@ -43,7 +43,7 @@ pub struct ActiveConsumer {
     pub address: String,
     /// The id of its connection.
     pub connection: Option<String>,
-    /// The prefetch limit when the consumer subscribed. Zero means no limit. Null if the consumer uses credit, as in AMQP 1.0, or subscribed during an upgrade.
+    /// The prefetch limit when the consumer subscribed. Zero means no limit. Null if the consumer uses credit, as in AMQP 1.0.
     pub prefetch: Option<u32>,
     /// False if a message counts as acknowledged as soon as it is sent.
     pub acknowledges: bool,
