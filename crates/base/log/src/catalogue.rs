@@ -324,15 +324,16 @@ fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
     }
 
     if let Some(epochs) = &entry.epochs {
-        bytes.extend(
-            u32::try_from(epochs.len())
-                .unwrap_or(u32::MAX)
-                .to_be_bytes(),
-        );
-        for (epoch, start_offset) in &**epochs {
-            bytes.extend(epoch.0.to_be_bytes());
-            bytes.extend(start_offset.0.to_be_bytes());
-        }
+        encode_epochs(bytes, epochs);
+    }
+}
+
+pub(crate) fn encode_epochs(bytes: &mut Vec<u8>, epochs: &StoredEpochs) {
+    let count = u32::try_from(epochs.len()).unwrap_or(u32::MAX);
+    bytes.extend(count.to_be_bytes());
+    for (epoch, start_offset) in &**epochs {
+        bytes.extend(epoch.0.to_be_bytes());
+        bytes.extend(start_offset.0.to_be_bytes());
     }
 }
 
@@ -428,7 +429,7 @@ fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
 
 /// Decodes a list of leader epochs with their start offsets. Returns `None` if the bytes end early,
 /// or if epochs or offsets do not increase.
-fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
+pub(crate) fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
     let mut entries = Vec::new();
     for _ in 0..cursor.u32()? {
         let epoch = cursor.i32()?;

@@ -200,7 +200,7 @@ impl Log {
         } = view;
         let previous_relative_offset =
             to_relative_offset(segment.base_offset, header.base_offset).saturating_sub(1);
-        let hint = self.with_index(segment, wait, |index| {
+        let hint = self.with_index(segment, header.base_offset - 1, wait, |index| {
             index.floor_entry(previous_relative_offset)
         })?;
         let mut walk = segment.headers_hinted(file, hint, 0, position);

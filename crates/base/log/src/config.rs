@@ -113,6 +113,9 @@ pub struct LogConfig {
     /// segment has grown by this much since the last time. For less than that, walking over the
     /// batches at the next opening is faster than creating and reading three files.
     pub close_index_bytes: u32,
+    /// A sync takes a new resume point if the active segment has grown by this much since the last
+    /// one. Opening the log reads only what follows the point.
+    pub resume_point_bytes: u32,
     /// Largest size of a batch's records after decompression.
     pub decompressed_bytes_max: usize,
 }
@@ -168,6 +171,7 @@ impl Default for LogConfig {
             preallocate_bytes: 1 << 20,
             checkpoint_index_bytes: 16 << 20,
             close_index_bytes: CLOSE_INDEX_BYTES,
+            resume_point_bytes: 32 << 10,
             decompressed_bytes_max: 64 << 20,
         }
     }

@@ -7,6 +7,8 @@
 //! insists on that: it rejects a file that a crash has torn, and the index is then rebuilt from the
 //! records.
 
+use std::ops::Range;
+
 use records::{Offset, Timestamp};
 
 /// Size of an entry in an `.index` file, in bytes.
@@ -32,6 +34,17 @@ pub(crate) struct TimeEntry {
     pub relative_offset: u32,
 }
 
+/// Batches that have no entries yet ([`crate::segment::gap`]).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IndexGap {
+    pub positions: Range<u32>,
+    /// The relative offset in the first entry of the offset index after the gap.
+    pub next_relative_offset: u32,
+    /// How many entries of each index come before the gap.
+    pub earlier_offset_entries: usize,
+    pub earlier_time_entries: usize,
+}
+
 /// Both indexes of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
@@ -39,9 +52,37 @@ pub(crate) struct SegmentIndex {
     pub offsets: Vec<OffsetEntry>,
     /// By time.
     pub times: Vec<TimeEntry>,
+    /// The files do not have this.
+    pub gap: Option<IndexGap>,
 }
 
 impl SegmentIndex {
+    /// A copy that ends with the gap. `None` if there is no gap.
+    #[must_use]
+    pub fn before_gap(&self) -> Option<SegmentIndex> {
+        let gap = self.gap.clone()?;
+        Some(SegmentIndex {
+            offsets: self.offsets.get(..gap.earlier_offset_entries)?.to_vec(),
+            times: self.times.get(..gap.earlier_time_entries)?.to_vec(),
+            gap: Some(gap),
+        })
+    }
+
+    /// Replaces the entries before the gap with `start`, which also covers the gap. Does nothing if
+    /// the gap is already closed.
+    pub fn close_gap(&mut self, start: SegmentIndex) {
+        let Some(gap) = self.gap.take() else {
+            return;
+        };
+        let old = std::mem::replace(self, start);
+        for entry in old.offsets.iter().skip(gap.earlier_offset_entries) {
+            self.push_offset(entry.relative_offset, entry.position);
+        }
+        for entry in old.times.iter().skip(gap.earlier_time_entries) {
+            self.push_time(entry.timestamp, entry.relative_offset);
+        }
+    }
+
     /// Adds an offset index entry for a batch. Ignores one that does not come after the last entry,
     /// because entries must strictly increase.
     pub fn push_offset(&mut self, relative_offset: u32, position: u32) {

@@ -46,6 +46,7 @@ mod region;
 pub mod reread;
 mod rescan;
 mod restart;
+mod resume;
 mod retention;
 mod scrub;
 mod seal;

@@ -58,6 +58,7 @@ use crate::keys::runs::KeyIndex;
 use crate::names;
 use crate::producers::{ProducerEntry, ProducerStates};
 use crate::quarantine::Quarantine;
+use crate::resume::ResumePoint;
 use crate::segment::{Segment, SegmentCache};
 use crate::transactions::state::TransactionState;
 
@@ -76,6 +77,8 @@ pub(crate) struct LogWriter {
     pub indexed_log_end: Option<Offset>,
     /// The offset of a producer snapshot that does not belong to the base offset of any segment.
     pub extra_snapshot_offset: Option<Offset>,
+    /// The size of the active segment at its last resume point.
+    pub resume_position: u32,
     /// The position up to which blocks of the active file are preallocated.
     pub preallocated_end: u64,
     /// The timestamp of the first batch in the active segment, and the wall-clock time at which the
@@ -115,6 +118,8 @@ pub struct Log {
     pub(crate) durable_end: AtomicI64,
     /// Everything before this offset is durable in its segment and no longer needs the journal.
     pub(crate) synced_end: AtomicI64,
+    /// The newest resume point that is synced, until the log directory saves it.
+    pub(crate) unsaved_resume_point: Mutex<Option<Box<ResumePoint>>>,
     pub(crate) epochs: SharedEpochCache,
     pub(crate) transactions: TransactionState,
     pub(crate) writer: Mutex<LogWriter>,
@@ -157,6 +162,7 @@ impl LogWriter {
         self.preallocated_end = 0;
         self.indexed_position = 0;
         self.indexed_log_end = None;
+        self.resume_position = 0;
         self.first_timestamp = None;
     }
 }

@@ -59,6 +59,7 @@ use crate::log::suspects::SuspectSegments;
 use crate::names;
 use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
+use crate::resume::file::{NewPoints, ResumePointFile};
 
 /// When too many logs are open, the maximum divided by `EVICTION_DIVISOR` are closed at once, but
 /// at least `EVICTION_BATCH_MIN`. One sync serves all of them.
@@ -97,6 +98,7 @@ pub struct LogDir {
     catalogue_checksum: Mutex<Option<Vec<u8>>>,
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
+    resume_points: ResumePointFile,
     /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before
     /// it, and is held while the file is written.
     watermarks: Mutex<HighWatermarks>,
@@ -248,6 +250,7 @@ impl LogDir {
             clean_close: entry.clean_close,
             offsets: entry.offsets,
             index_checksum: entry.index_checksum,
+            resume_point: self.resume_points.get(key),
             epochs: entry.epochs.clone(),
             epochs_valid_end: entry.epochs_valid_end,
             is_damaged: entry.is_damaged,
@@ -418,6 +421,9 @@ impl LogDir {
             .iter()
             .map(|(_, log)| log.clean_close_state())
             .collect();
+        // If a crash comes before the catalogue has the new recovery points, these do not count.
+        self.save_resume_points(take_resume_points(closed_logs));
+
         let mut logs = self.logs.lock();
         for ((key, log), clean_close) in closed_logs.iter().zip(clean_closes) {
             let Some((topic, _)) = logs.open.remove(key) else {
@@ -442,6 +448,7 @@ impl LogDir {
     fn write_catalogue(&self, next_sequence: u64, entries: JournalEntries) -> Result<(), LogError> {
         self.ensure_not_fenced()?;
         let mut stored_checksum = self.catalogue_checksum.lock();
+        let resume_points = take_resume_points(&self.open_logs_with_keys());
         let mut catalogue = {
             let logs = self.logs.lock();
             let mut catalogue = logs.catalogue.clone();
@@ -470,8 +477,26 @@ impl LogDir {
 
         self.logs.lock().catalogue.journal_start = catalogue.journal_start;
         self.journal.release_before(catalogue.journal_start);
+        drop(stored_checksum);
+
+        self.save_resume_points(resume_points);
+        self.resume_points
+            .compact(|key| catalogue.get(key).is_some());
         Ok(())
     }
+
+    fn save_resume_points(&self, points: NewPoints) {
+        if self.fatal_error.get().is_none() {
+            self.resume_points.save(points);
+        }
+    }
+}
+
+/// Takes the resume points of `logs` that are not saved yet.
+fn take_resume_points(logs: &[(TopicIdPartition, Arc<Log>)]) -> NewPoints {
+    logs.iter()
+        .filter_map(|(key, log)| Some((*key, log.take_resume_point()?)))
+        .collect()
 }
 
 /// What becomes of the journal entries whose checkpoint offsets a new catalogue covers.

@@ -191,6 +191,9 @@ pub const PROBE: &str = ".probe";
 /// The file that says how far the journal and the partitions are durable.
 pub(crate) const DURABLE_ENDS: &str = "durable-ends";
 
+/// The file that lets the opening of a log skip the synced part of its active segment.
+pub(crate) const RESUME_POINTS: &str = "resume-points";
+
 /// The file with the state of every partition.
 pub(crate) const CATALOGUE: &str = "catalogue";
 

@@ -426,7 +426,9 @@ impl Log {
         }
 
         let relative_offset = to_relative_offset(segment.base_offset, from);
-        let hint = self.with_index(segment, wait, |index| index.floor_entry(relative_offset))?;
+        let hint = self.with_index(segment, from, wait, |index| {
+            index.floor_entry(relative_offset)
+        })?;
         let mut walk = segment.headers_hinted(file, hint, 0, segment_end.size);
         let starts_at_hint = walk.position() > 0;
         while let Some((position, header)) = walk.next().map_err(to_error)? {
@@ -485,7 +487,8 @@ impl Log {
         }
 
         let relative_offset = to_relative_offset(segment.base_offset, end_offset);
-        let hint = self.with_index(segment, wait, |index| {
+        // Without a hint, the walk covers only this read. So it never needs a gap filled.
+        let hint = self.with_index(segment, Offset::MAX, wait, |index| {
             index.last_entry_before(relative_offset, position_limit)
         })?;
         let mut walk = segment.headers_hinted(file, hint, position, segment_end.size);
@@ -532,18 +535,21 @@ impl Log {
         Ok(read_end)
     }
 
-    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them, or fails if
-    /// the read must not wait.
+    /// Runs `inspect` on the segment's indexes for the offsets from `from` on. If they are not in
+    /// memory, loads them, or fails if the read must not wait.
     pub(crate) fn with_index<T>(
         &self,
         segment: &Segment,
+        from: Offset,
         wait: DiskWait,
         inspect: impl FnOnce(&SegmentIndex) -> T,
     ) -> Result<T, LogError> {
         match wait {
-            DiskWait::Allowed => segment.with_index(&*self.env.disk, &self.segment_cache, inspect),
+            DiskWait::Allowed => {
+                segment.with_index(&*self.env.disk, &self.segment_cache, from, inspect)
+            }
             DiskWait::Never => segment
-                .with_loaded_index(inspect)
+                .with_loaded_index(from, inspect)
                 .map_err(|_| LogError::NotInMemory),
         }
     }

@@ -15,6 +15,7 @@
 mod damage;
 mod epochs;
 mod opening;
+mod resume;
 mod segments;
 pub(crate) mod state;
 mod swaps;
@@ -46,6 +47,7 @@ use crate::log::suspects::SuspectSegments;
 use crate::log::unsynced::UnsyncedState;
 use crate::log::{Log, LogWriter, pack_index_checksum};
 use crate::quarantine::Quarantine;
+use crate::resume::ResumePoint;
 use crate::segment::{SegmentCache, read_first_timestamp};
 
 /// What the log directory knows about a log before it is opened.
@@ -60,6 +62,8 @@ pub(crate) struct OpenState {
     pub offsets: CheckpointOffsets,
     /// The checksum of the durable index files.
     pub index_checksum: Option<u32>,
+    /// Lets the opening skip the start of the last segment, if that confirms it.
+    pub resume_point: Option<ResumePoint>,
     /// The leader epochs in the catalogue, and the offset up to which they, or those in Kafka's
     /// file, are valid.
     pub epochs: Option<StoredEpochs>,
@@ -126,6 +130,9 @@ impl Log {
             producer_expiration_ms: config.producer_id_expiration_ms,
             is_clean: state.is_clean,
             stored_index_checksum: state.index_checksum,
+            resume_point_bytes: config.resume_point_bytes,
+            stored_resume_point: state.resume_point,
+            used_resume_point: None,
             stored_epochs: state.epochs,
             epochs_valid_end: state.epochs_valid_end,
             valid_index_checksum: None,
@@ -221,7 +228,13 @@ impl Log {
         let synced_end = end_after_open(recovery_point);
         let durable_end = end_after_open(known_durable_end);
 
-        let first_timestamp = read_first_timestamp(&*writer_file, active_segment)?;
+        let resume_point = recovery.used_resume_point.take();
+        let resume_point =
+            resume_point.filter(|point| point.base_offset == active_segment.base_offset);
+        let first_timestamp = match &resume_point {
+            Some(point) => point.first_timestamp,
+            None => read_first_timestamp(&*writer_file, active_segment)?,
+        };
         let writer = LogWriter {
             active_segment: active_segment.clone(),
             file: writer_file,
@@ -247,6 +260,7 @@ impl Log {
             },
             indexed_log_end: is_clean.then_some(log_end),
             extra_snapshot_offset: None,
+            resume_position: resume_point.map_or(0, |point| point.last_batch.end_position()),
             preallocated_end: 0,
             first_timestamp,
             opened_ms: env.clock.wall_ms(),
@@ -267,6 +281,7 @@ impl Log {
             index_checksum: AtomicU64::new(pack_index_checksum(recovery.valid_index_checksum)),
             durable_end: AtomicI64::new(durable_end.min(log_end).0),
             synced_end: AtomicI64::new(synced_end.min(log_end).0),
+            unsaved_resume_point: Mutex::new(None),
             epochs: SharedEpochCache::new(epochs),
             transactions,
             writer: Mutex::new(writer),

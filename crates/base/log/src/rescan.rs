@@ -88,7 +88,9 @@ pub(crate) fn for_each_header(
 
         let file = segment.file(disk, cache)?;
         let relative_offset = to_relative_offset(segment.base_offset, from);
-        let hint = segment.with_index(disk, cache, |index| index.floor_entry(relative_offset))?;
+        let hint = segment.with_index(disk, cache, from, |index| {
+            index.floor_entry(relative_offset)
+        })?;
         let mut walk = segment.headers_hinted(&*file, hint, 0, segment_end.size);
         while let Some((position, header)) = walk
             .next()

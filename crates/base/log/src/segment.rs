@@ -10,6 +10,7 @@
 //! missing or torn, they are rebuilt from the records. [`dump_time_index`] checks what the time
 //! index says.
 
+pub(crate) mod gap;
 pub(crate) mod times;
 
 use std::io::IoSlice;
@@ -19,7 +20,7 @@ use std::sync::{Arc, Weak};
 use env::disk::OpenMode;
 use env::{Disk, File};
 use parking_lot::{Mutex, RwLock};
-use records::{Batch, BatchHeader, Offset, Timestamp};
+use records::{Batch, BatchHeader, LeaderEpoch, Offset, Timestamp};
 
 use crate::damage::DamagedRegion;
 use crate::error::LogError;
@@ -37,11 +38,26 @@ pub(crate) struct MaxTimestamp {
 }
 
 /// The properties of a batch that the segment keeps track of.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchSummary {
     pub size: u32,
     pub last_offset: Offset,
     pub max_timestamp: Timestamp,
+    pub leader_epoch: LeaderEpoch,
+    pub crc: u32,
+}
+
+/// The last batch of a segment at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LastBatch {
+    pub position: u32,
+    pub summary: BatchSummary,
+}
+
+impl LastBatch {
+    pub fn end_position(self) -> u32 {
+        self.position.saturating_add(self.summary.size)
+    }
 }
 
 impl BatchSummary {
@@ -54,6 +70,8 @@ impl BatchSummary {
                 0 => Timestamp::NONE,
                 _ => header.max_timestamp,
             },
+            leader_epoch: header.leader_epoch,
+            crc: header.crc,
         }
     }
 }
@@ -79,6 +97,8 @@ struct SegmentState {
     index: IndexLocation,
     /// Damaged parts of the file, which are skipped.
     damaged_regions: DamagedRegions,
+    /// Unknown if the segment was sealed when it was opened.
+    last_batch: Option<LastBatch>,
 }
 
 /// The end of the part of a segment that readers may use. All batches before `size` have offsets
@@ -182,6 +202,7 @@ impl Segment {
                 max_timestamp: Some(None),
                 index: IndexLocation::Active(SegmentIndex::default()),
                 damaged_regions: None,
+                last_batch: None,
             }),
             txn_index: TxnIndex::default(),
             freshness: Arc::default(),
@@ -203,6 +224,7 @@ impl Segment {
                 max_timestamp: None,
                 index: IndexLocation::Sealed(Weak::new()),
                 damaged_regions: None,
+                last_batch: None,
             }),
             txn_index: TxnIndex::default(),
             freshness: Arc::default(),
@@ -312,6 +334,15 @@ impl Segment {
         }
     }
 
+    pub fn last_batch(&self) -> Option<LastBatch> {
+        self.state.read().last_batch
+    }
+
+    /// The greatest timestamp, without reading anything. An active segment always knows it.
+    pub fn known_max_timestamp(&self) -> Option<MaxTimestamp> {
+        self.state.read().max_timestamp.flatten()
+    }
+
     pub fn path(&self) -> PathBuf {
         self.path.lock().clone()
     }
@@ -416,6 +447,10 @@ impl Segment {
                 state.bytes_since_index_entry = 0;
             }
 
+            state.last_batch = Some(LastBatch {
+                position: state.size,
+                summary: *batch,
+            });
             state.size += batch.size;
             state.bytes_since_index_entry =
                 state.bytes_since_index_entry.saturating_add(batch.size);
@@ -533,19 +568,27 @@ impl Segment {
         Ok(())
     }
 
-    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them or rebuilds
-    /// them from the batches, and keeps them in `cache` in place of the previous ones.
+    /// Runs `inspect` on the segment's indexes, which are complete for the offsets from `from` on.
+    /// If they are not in memory, loads them or rebuilds them from the batches, and keeps them in
+    /// `cache` in place of the previous ones.
     pub fn with_index<T>(
         &self,
         disk: &dyn Disk,
         cache: &Mutex<SegmentCache>,
+        from: Offset,
         inspect: impl FnOnce(&SegmentIndex) -> T,
     ) -> Result<T, LogError> {
-        let inspect = match self.with_loaded_index(inspect) {
+        let inspect = match self.with_loaded_index(from, inspect) {
             Ok(result) => return Ok(result),
             Err(inspect) => inspect,
         };
         let file = self.file(disk, cache)?;
+        self.fill_index_gap(&*file)?;
+        let inspect = match self.with_loaded_index(from, inspect) {
+            Ok(result) => return Ok(result),
+            Err(inspect) => inspect,
+        };
+
         let index = Arc::new(match self.load_index(disk) {
             Some(index) => index,
             None => self.build_index(&*file)?,
@@ -566,17 +609,22 @@ impl Segment {
         Ok(inspect(&index))
     }
 
-    /// Runs `inspect` on the indexes if they are in memory. Otherwise returns `inspect` unused, as
-    /// the error.
-    pub fn with_loaded_index<T, F: FnOnce(&SegmentIndex) -> T>(&self, inspect: F) -> Result<T, F> {
+    /// Runs `inspect` on the indexes if they are in memory, and complete for the offsets from
+    /// `from` on. Otherwise returns `inspect` unused, as the error.
+    pub fn with_loaded_index<T, F: FnOnce(&SegmentIndex) -> T>(
+        &self,
+        from: Offset,
+        inspect: F,
+    ) -> Result<T, F> {
         let loaded_index = {
             let state = self.state.read();
             match &state.index {
+                IndexLocation::Active(index) if self.needs_gap_filled(index, from) => None,
                 IndexLocation::Active(index) => return Ok(inspect(index)),
                 IndexLocation::Sealed(index) => index.upgrade(),
             }
         };
-        match loaded_index {
+        match loaded_index.filter(|index| !self.needs_gap_filled(index, from)) {
             Some(index) => Ok(inspect(&index)),
             None => Err(inspect),
         }

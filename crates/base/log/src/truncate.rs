@@ -165,7 +165,12 @@ impl Log {
                 Some((position, base_offset)) => (position, base_offset.min(target)),
             }
         };
-        let index = truncated_segment.with_index(disk, &self.segment_cache, SegmentIndex::clone)?;
+        let index = truncated_segment.with_index(
+            disk,
+            &self.segment_cache,
+            truncated_segment.base_offset,
+            SegmentIndex::clone,
+        )?;
 
         let active_segment = Arc::new(Segment::new_active(
             path.clone(),

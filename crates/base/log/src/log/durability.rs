@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use env::File;
 use env::disk::OpenMode;
+use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
 use super::unsynced::{PendingFile, SyncBatch, UnjournaledAppends};
@@ -21,8 +22,10 @@ use super::{Log, LogWriter};
 use crate::catalogue::CleanClose;
 use crate::error::LogError;
 use crate::files;
-use crate::index;
+use crate::index::{self, SegmentIndex};
 use crate::names;
+use crate::resume::ResumePoint;
+use crate::segment::Segment;
 use crate::timeline::{WorkTiming, run_measured};
 use crate::transactions::aborted::TxnIndexFile;
 use crate::walk::to_usize;
@@ -45,6 +48,8 @@ pub(crate) struct PreparedSync {
     index_checksum: Option<u32>,
     /// Everything before this offset is durable after the sync.
     end_offset: Offset,
+    /// The state of the log at that offset, if a new resume point is due.
+    resume_point: Option<Box<ResumePoint>>,
 }
 
 impl PreparedSync {
@@ -268,15 +273,33 @@ impl Log {
     pub(crate) fn schedule_index_if_grown(&self) -> Result<Option<Offset>, LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
-        let size = writer.active_segment.end().size;
-        if size.saturating_sub(writer.indexed_position) < self.config.load().checkpoint_index_bytes
-        {
+        if !self.has_outgrown_index_files(&writer) {
             return Ok(None);
         }
         let log_end = self.log_end();
         writer.schedule_index_and_snapshot(log_end);
-        writer.indexed_position = size;
+        writer.indexed_position = writer.active_segment.end().size;
         Ok(writer.extra_snapshot_offset.replace(log_end))
+    }
+
+    fn has_outgrown_index_files(&self, writer: &LogWriter) -> bool {
+        let size = writer.active_segment.end().size;
+        let growth = size.saturating_sub(writer.indexed_position);
+        growth > 0 && growth >= self.config.load().checkpoint_index_bytes
+    }
+
+    /// Whether a checkpoint has to write index files, even if all records are synced.
+    pub(crate) fn needs_index_files(&self) -> bool {
+        self.has_outgrown_index_files(&self.writer.lock())
+    }
+
+    /// Indexes the batches of the active segment that the opening has skipped. The sync that writes
+    /// the index files would do so too, but acknowledgements may wait for it.
+    pub(crate) fn fill_index_gap(&self) {
+        let segment = self.writer.lock().active_segment.clone();
+        let disk = &*self.env.disk;
+        // If this fails, that sync tries again.
+        let _ = segment.with_index(disk, &self.segment_cache, segment.base_offset, |_| ());
     }
 
     /// Removes the producer snapshot at the offset `old_snapshot`, which a newer one has
@@ -356,9 +379,11 @@ impl Log {
     /// that are due (indexes and producer snapshots), and returns what has to be synced. The caller
     /// holds `sync_lock` until [`Log::complete_sync`].
     pub(crate) fn prepare_sync(&self, method: SyncMethod) -> Result<PreparedSync, LogError> {
+        let resume_point;
         let (mut batch, active_base_offset, end_offset) = {
             let mut writer = self.writer.lock();
             self.ensure_not_fenced()?;
+            resume_point = self.next_resume_point(&mut writer);
             let LogWriter {
                 active_segment,
                 file,
@@ -412,6 +437,7 @@ impl Log {
             batch,
             index_checksum,
             end_offset,
+            resume_point,
         })
     }
 
@@ -435,6 +461,10 @@ impl Log {
         }
         self.synced_end.fetch_max(end_offset.0, Ordering::AcqRel);
         self.durable_end.fetch_max(end_offset.0, Ordering::AcqRel);
+        if prepared.resume_point.is_some() {
+            let mut unsaved_point = self.unsaved_resume_point.lock();
+            unsaved_point.clone_from(&prepared.resume_point);
+        }
         self.durable_end()
     }
 
@@ -460,7 +490,8 @@ impl Log {
         let disk = &*self.env.disk;
         match file {
             PendingFile::Indexes(segment, index) => {
-                let (offsets, times) = index.encode();
+                let filled_index = self.index_without_gap(segment, index);
+                let (offsets, times) = filled_index.as_ref().unwrap_or(index).encode();
                 files_to_sync.push(files::write(
                     disk,
                     &segment.path_with_extension(names::INDEX),
@@ -496,6 +527,14 @@ impl Log {
             }
         }
         Ok(None)
+    }
+
+    /// A copy of a segment's `index` with its gap filled. `None` if it has no gap, or if the
+    /// batches cannot be read. An index with a gap is still right, so that must not fail a sync.
+    fn index_without_gap(&self, segment: &Segment, index: &SegmentIndex) -> Option<SegmentIndex> {
+        index.gap.as_ref()?;
+        let file = segment.file(&*self.env.disk, &Mutex::default()).ok()?;
+        segment.index_without_gap(&*file, index).ok()?
     }
 
     /// Syncs the log, writes its indexes and producer snapshot, and closes it. A log that never

@@ -59,7 +59,10 @@ impl LogDir {
         let is_journal_replayed = self.retry_replay()?;
         self.sync_replayed_segments()?;
         let mut unsynced_logs = self.open_logs();
-        unsynced_logs.retain(|log| log.is_unsynced());
+        unsynced_logs.retain(|log| log.is_unsynced() || log.needs_index_files());
+        for log in unsynced_logs.iter().filter(|log| log.needs_index_files()) {
+            log.fill_index_gap();
+        }
 
         if (INDIVIDUAL_SYNCS_MAX + 1..=WRITE_BACK_LOGS_MAX).contains(&unsynced_logs.len()) {
             // Sync the large logs one by one first. If the disk got all of the data at once,

@@ -3,6 +3,7 @@
 //!
 //! There is no timer here. The broker calls these functions.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::journal::JournalUsage;
 use crate::log::damage::ScrubError;
+use crate::resume::file::NewPoints;
 use crate::throttle::IoThrottle;
 
 impl LogDir {
@@ -71,16 +73,24 @@ impl LogDir {
 
     /// Makes sure that damage to the last entry of the write-ahead journal can be told from a torn
     /// write, by writing another entry after it with the offsets of the recently written logs. Acts
-    /// mainly once nothing was committed since the last call. Call this about once a second.
+    /// mainly once nothing was committed since the last call. Also saves the resume points of those
+    /// logs. Call this about once a second.
     pub fn write_proof_if_due(&self) -> Result<(), LogError> {
+        let resume_points = RefCell::new(NewPoints::new());
         self.journal.write_proof_if_due(|keys| {
             for key in keys {
                 let open_log = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
                 if let Some(log) = open_log {
+                    let point = log.take_resume_point().map(|point| (*key, point));
+                    resume_points.borrow_mut().extend(point);
                     log.queue_offsets_for_proof();
                 }
             }
-        })
+        })?;
+
+        // Only now, because a point counts only if the stored recovery point has reached it.
+        self.save_resume_points(resume_points.into_inner());
+        Ok(())
     }
 
     /// The throttle for background work on this disk.

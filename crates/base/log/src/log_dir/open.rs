@@ -26,6 +26,7 @@ use crate::files;
 use crate::free_space::FreeSpace;
 use crate::journal::{self, Journal, JournalConfig};
 use crate::names::{self, CATALOGUE};
+use crate::resume::file::ResumePointFile;
 
 /// The maximum size of the catalogue: enough for a few million partitions with long names.
 const CATALOGUE_BYTES_MAX: u64 = 512 << 20;
@@ -163,6 +164,7 @@ impl LogDir {
             unwritten: Mutex::new(UnwrittenPartitions::new(replay_report.unwritten)),
             catalogue_checksum: Mutex::new(stored_checksum),
             catalogue_len: AtomicUsize::new(0),
+            resume_points: ResumePointFile::read(&env.disk, path),
             watermarks: Mutex::new(HighWatermarks::read(disk, path)),
             watermarks_write_lock: Mutex::default(),
             logs: Mutex::new(LogTable {

@@ -19,6 +19,7 @@ use crate::names;
 use crate::partition_metadata::{format_partition_metadata, parse_topic_id};
 use crate::producers::ProducerStates;
 use crate::quarantine::Quarantine;
+use crate::resume::ResumePoint;
 
 /// The maximum size of a small file that is read as a whole.
 pub(super) const SMALL_FILE_BYTES_MAX: u64 = 64 << 20;
@@ -33,6 +34,11 @@ pub(super) struct LogRecovery<'a> {
     pub(super) is_clean: bool,
     /// The stored checksum of the active segment's durable index files.
     pub(super) stored_index_checksum: Option<u32>,
+    /// Skipping less than this is not worth a gap in the index.
+    pub(super) resume_point_bytes: u32,
+    /// The log's resume point before the last segment is read, and afterwards if it was used.
+    pub(super) stored_resume_point: Option<ResumePoint>,
+    pub(super) used_resume_point: Option<ResumePoint>,
     pub(super) stored_epochs: Option<StoredEpochs>,
     pub(super) epochs_valid_end: Offset,
     /// The checksum, once matching index files were found that stay valid.

@@ -1,5 +1,5 @@
-//! Restores the state of producers and transactions: from the newest snapshot that can be trusted,
-//! and from the batches after it.
+//! Restores the state of producers and transactions: from the newest snapshot or resume point that
+//! can be trusted, and from the batches after it.
 //!
 //! A `.txnindex` file is written together with a snapshot, and trusted as far as that goes. Markers
 //! after the snapshot are found by the same pass over the batches that restores the producers.
@@ -76,10 +76,26 @@ impl LogRecovery<'_> {
         }
 
         self.snapshot_offset = chosen_offset;
+        let later_point = self.used_resume_point.as_ref();
+        let later_point = later_point.filter(|point| point.end_offset() > replay_start);
+        let mut resumed_segment = None;
+        if let Some(point) = later_point
+            && let Ok(point_state) = ProducerStates::decode(&point.producers, now_ms)
+        {
+            replay_start = point.end_offset();
+            producers = point_state;
+            resumed_segment = Some(point.base_offset);
+        }
+
         let mut state = ProducerReplayState::starting_at(replay_start, producers, log_start);
         self.replay_and_snapshot(segments, replay_start, &mut state, now_ms)?;
-        let has_aborted =
-            self.load_txn_indexes(&entries, segments, replay_start, &state.aborted)?;
+        let has_aborted = self.load_txn_indexes(
+            &entries,
+            segments,
+            replay_start,
+            resumed_segment,
+            &state.aborted,
+        )?;
         let ProducerReplayState {
             mut producers,
             unstable,
@@ -93,12 +109,14 @@ impl LogRecovery<'_> {
     /// Restores each segment's list of aborted transactions. Markers before `replay_start` come
     /// from the `.txnindex` files, which are read only where necessary. `replayed` has the
     /// transactions with later markers. Schedules missing or outdated files for the next sync.
-    /// Returns whether the log may have any aborted transactions.
+    /// The segment with the base offset `resumed_segment` has no such markers before
+    /// `replay_start`. Returns whether the log may have any aborted transactions.
     fn load_txn_indexes(
         &mut self,
         entries: &[DirEntry],
         segments: &[Arc<Segment>],
         replay_start: Offset,
+        resumed_segment: Option<Offset>,
         replayed: &[TxnIndexEntry],
     ) -> Result<bool, LogError> {
         let indexed_segments: BTreeSet<Offset> =
@@ -118,7 +136,9 @@ impl LogRecovery<'_> {
             }
 
             let path = segment.path_with_extension(names::TXN_INDEX);
-            let relies_on_file = has_file && base_offset < replay_start;
+            let has_earlier_markers =
+                base_offset < replay_start && resumed_segment != Some(base_offset);
+            let relies_on_file = has_file && has_earlier_markers;
             // If the segment was larger, it was truncated since, perhaps by a version that does not
             // know the file.
             let file_entries = relies_on_file
@@ -152,8 +172,8 @@ impl LogRecovery<'_> {
 
             // Without a file, the markers before the replay are unknown until a consumer needs
             // them.
-            let unindexed_end =
-                Some(replay_start.min(end_offset)).filter(|end| !has_file && *end > base_offset);
+            let unindexed_end = Some(replay_start.min(end_offset))
+                .filter(|end| !has_file && has_earlier_markers && *end > base_offset);
             may_have_any |= !aborted.is_empty() || unindexed_end.is_some();
             let aborted = Arc::new(aborted);
             segment

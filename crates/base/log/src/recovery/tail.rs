@@ -55,6 +55,9 @@ impl LogRecovery<'_> {
         let index_interval_bytes = self.index_interval_bytes;
         let trusted_end = self.trusted_end();
         self.resume_from_index_files(&segment, &*file, segment_file, trusted_end);
+        if next_base_offset.is_none() {
+            self.skip_to_resume_point(&segment, &*file, segment_file);
+        }
         if !self.is_clean {
             // After the recovery point, the index files may describe lost records. They are written
             // again when the segment is sealed.
@@ -144,7 +147,7 @@ impl LogRecovery<'_> {
             rewrite_in_place(&*file, durable_size, segment.end().size)
                 .map_err(|error| LogError::io(path, "write", error))?;
         }
-        if !self.is_clean {
+        if !self.is_clean && (self.has_truncated || durable_size < segment.end().size) {
             // The age of records without a timestamp counts from the file's modification time. If
             // it cannot be set, they are kept longer.
             let _ = file.set_modified_ms(modified_ms);

@@ -17,7 +17,7 @@ use crate::{LogDir, LogDirError};
 
 /// The end of each kind's names, and the size of its entries. Files without a checksum get a
 /// flipped bit in every byte.
-const KINDS: [(&str, usize, Flips); 12] = [
+const KINDS: [(&str, usize, Flips); 13] = [
     (".index", 8, Flips::Every),
     (".timeindex", 12, Flips::Every),
     (".txnindex", 34, Flips::Some),
@@ -28,6 +28,7 @@ const KINDS: [(&str, usize, Flips); 12] = [
     ("cleaner-offset-checkpoint", 1, Flips::Every),
     ("high-watermarks", 12, Flips::Some),
     ("durable-ends", 40, Flips::Some),
+    ("resume-points", 500, Flips::Some),
     ("quarantine", 40, Flips::Some),
     ("catalogue", 100, Flips::Some),
 ];

@@ -87,7 +87,8 @@ impl Segment {
             return Ok(max);
         }
 
-        let last_entry = self.with_index(disk, cache, LastTimeEntry::from_index)?;
+        let last_entry =
+            self.with_index(disk, cache, self.base_offset, LastTimeEntry::from_index)?;
         let indexed_max = last_entry.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: self.base_offset.plus(i64::from(entry.relative_offset)),
@@ -176,7 +177,9 @@ impl Segment {
         cache: &Mutex<SegmentCache>,
         timestamp: Timestamp,
     ) -> Result<Offset, LogError> {
-        let entry = self.with_index(disk, cache, |index| index.time_entry_before(timestamp))?;
+        let entry = self.with_index(disk, cache, self.base_offset, |index| {
+            index.time_entry_before(timestamp)
+        })?;
         let Some(entry) = entry else {
             return Ok(self.base_offset);
         };
@@ -213,7 +216,7 @@ impl Segment {
         is_match: impl Fn(&BatchHeader) -> bool,
     ) -> Result<Option<BatchHeader>, LogError> {
         let file = self.file(disk, cache)?;
-        let hint = self.with_index(disk, cache, |index| {
+        let hint = self.with_index(disk, cache, from, |index| {
             index.floor_entry(to_relative_offset(self.base_offset, from))
         })?;
         let mut walk = self.headers_hinted(&*file, hint, 0, self.end().size);

@@ -191,6 +191,7 @@ impl Trial {
             preallocate_bytes: u32::try_from(self.dice(2)).unwrap() * 256,
             checkpoint_index_bytes: 1 + u32::try_from(self.dice(900)).unwrap(),
             close_index_bytes: u32::try_from(self.dice(2) * self.dice(2000)).unwrap(),
+            resume_point_bytes: u32::try_from(self.dice(300)).unwrap(),
             durability: if self.dice(4) == 0 {
                 Durability::Relaxed
             } else {

@@ -40,7 +40,9 @@ pub fn open(dir: &LogDir, topic: &str) -> Result<Arc<Log>, crate::LogError> {
     let config = LogConfig {
         segment_bytes: if topic == "events" { 800 } else { 400 },
         index_interval_bytes: 160,
-        checkpoint_index_bytes: 0,
+        // The table's active segment is resumed from a point, and the others from index files.
+        checkpoint_index_bytes: if compact { u32::MAX } else { 0 },
+        resume_point_bytes: 0,
         retention_ms: None,
         cleanup: CleanupPolicy {
             delete: !compact,

@@ -1,0 +1,145 @@
+//! A *resume point*: what opening a log would learn from the start of its active segment, up to a
+//! batch that is synced. With it, the opening reads only the batches after that one.
+//!
+//! Index files and a producer snapshot serve the same purpose, but they are three files for each
+//! log, so they are written seldom. A point is a few bytes in [one shared file](mod@file). It has
+//! no index, so the skipped batches are indexed when somebody needs them
+//! ([`crate::segment::gap`]).
+//!
+//! A sync takes a point, and the log directory saves it once it has stored a recovery point that is
+//! at least as high. Nothing voids a saved point when its log is truncated. Instead, the segment
+//! has to confirm it: the batch at its position must have its offset, leader epoch and checksum. As
+//! in replication, logs that agree on such a batch agree on everything before it.
+
+pub(crate) mod file;
+
+use records::{Cursor, LeaderEpoch, Offset, Timestamp};
+
+use crate::catalogue::{decode_epochs, encode_epochs};
+use crate::epochs::StoredEpochs;
+use crate::log::{Log, LogWriter};
+use crate::segment::{BatchSummary, LastBatch, MaxTimestamp};
+
+/// The interval between two points is multiplied by one more for each such number of producers and
+/// leader epochs. So the points stay small beside the records.
+const ENTRIES_PER_INTERVAL: usize = 16;
+
+/// A log with more producers and leader epochs has no points, because all points stay in memory.
+const ENTRIES_MAX: usize = 1024;
+
+/// The state of a log after one batch of its active segment. No transaction was aborted in that
+/// segment so far.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ResumePoint {
+    /// The base offset of the segment.
+    pub base_offset: Offset,
+    pub last_batch: LastBatch,
+    /// The timestamp from which `segment.ms` counts.
+    pub first_timestamp: Option<Timestamp>,
+    pub max_timestamp: Option<MaxTimestamp>,
+    pub epochs: StoredEpochs,
+    /// The content of a producer snapshot.
+    pub producers: Vec<u8>,
+}
+
+impl ResumePoint {
+    /// The offset after the last batch that the point covers.
+    pub fn end_offset(&self) -> Offset {
+        self.last_batch.summary.last_offset.next()
+    }
+
+    fn encode_into(&self, bytes: &mut Vec<u8>) {
+        let LastBatch { position, summary } = self.last_batch;
+        let max_timestamp = self.max_timestamp.unwrap_or(MaxTimestamp {
+            timestamp: Timestamp::NONE,
+            offset: self.base_offset,
+        });
+        let first_timestamp = self.first_timestamp.unwrap_or(Timestamp::NONE);
+
+        bytes.extend(self.base_offset.0.to_be_bytes());
+        bytes.extend(position.to_be_bytes());
+        bytes.extend(summary.size.to_be_bytes());
+        bytes.extend(summary.last_offset.0.to_be_bytes());
+        bytes.extend(summary.max_timestamp.0.to_be_bytes());
+        bytes.extend(summary.leader_epoch.0.to_be_bytes());
+        bytes.extend(summary.crc.to_be_bytes());
+        bytes.extend(first_timestamp.0.to_be_bytes());
+        bytes.extend(max_timestamp.timestamp.0.to_be_bytes());
+        bytes.extend(max_timestamp.offset.0.to_be_bytes());
+        encode_epochs(bytes, &self.epochs);
+        bytes.extend(&self.producers);
+    }
+
+    /// Returns `None` if the bytes end early or are invalid.
+    fn decode(mut cursor: Cursor<'_>) -> Option<ResumePoint> {
+        let base_offset = Offset(cursor.i64()?);
+        let last_batch = LastBatch {
+            position: cursor.u32()?,
+            summary: BatchSummary {
+                size: cursor.u32()?,
+                last_offset: Offset(cursor.i64()?),
+                max_timestamp: Timestamp(cursor.i64()?),
+                leader_epoch: LeaderEpoch(cursor.i32()?),
+                crc: cursor.u32()?,
+            },
+        };
+        let first_timestamp = Timestamp(cursor.i64()?);
+        let max_timestamp = MaxTimestamp {
+            timestamp: Timestamp(cursor.i64()?),
+            offset: Offset(cursor.i64()?),
+        };
+        let epochs = decode_epochs(&mut cursor)?;
+
+        Some(ResumePoint {
+            base_offset,
+            last_batch,
+            first_timestamp: first_timestamp.is_some().then_some(first_timestamp),
+            max_timestamp: max_timestamp.timestamp.is_some().then_some(max_timestamp),
+            epochs,
+            producers: cursor.0.to_vec(),
+        })
+    }
+}
+
+impl Log {
+    /// The point at the log end, for a sync that begins now. `None` if the active segment has grown
+    /// too little since the last one, or has state that a point cannot hold.
+    pub(crate) fn next_resume_point(&self, writer: &mut LogWriter) -> Option<Box<ResumePoint>> {
+        let segment = &writer.active_segment;
+        let size = segment.end().size;
+        let entries = writer.producers.count() + self.epochs.read().entries().len();
+        let intervals = u32::try_from(1 + entries / ENTRIES_PER_INTERVAL).ok()?;
+        let interval_bytes = self.config.load().resume_point_bytes;
+        let growth = size.saturating_sub(writer.resume_position);
+        if growth < interval_bytes.saturating_mul(intervals) || entries > ENTRIES_MAX {
+            return None;
+        }
+
+        // The state may lack what damaged batches say, and only a pass over them can correct it.
+        let has_damage =
+            self.quarantine.load().is_some() || self.quarantine_at_replay.load().is_some();
+        if has_damage || !segment.txn_index.complete_list()?.is_empty() {
+            return None;
+        }
+
+        let point = ResumePoint {
+            base_offset: segment.base_offset,
+            last_batch: segment.last_batch()?,
+            first_timestamp: writer.first_timestamp,
+            max_timestamp: segment.known_max_timestamp(),
+            epochs: self.epochs.read().to_stored(segment.end().next_offset),
+            producers: writer.producers.encode(),
+        };
+        writer.resume_position = size;
+        Some(Box::new(point))
+    }
+
+    /// Takes the newest point that is synced and not saved yet. Read the log's recovery point
+    /// afterwards, so that it is at least as high.
+    pub(crate) fn take_resume_point(&self) -> Option<Box<ResumePoint>> {
+        self.unsaved_resume_point.lock().take()
+    }
+}
+
+#[cfg(test)]
+mod tests;
