@@ -50,6 +50,9 @@ pub struct AppendInfo {
 /// The kernel accepts at most this many buffers in one write.
 const WRITE_BUFFERS_MAX: usize = 1024;
 
+/// A sealed segment keeps unused blocks up to its size divided by this.
+const UNUSED_BLOCKS_DIVISOR: u64 = 64;
+
 /// Batches that have their offsets, in the form in which they are written.
 pub(crate) struct AppendBlock<'a> {
     pub size: u32,
@@ -458,9 +461,10 @@ impl Log {
             }
         }
 
-        if writer.preallocated_end > 0 {
-            // Frees reserved blocks that were not used.
-            let size = u64::from(writer.active_segment.end().size);
+        // Frees reserved blocks that were not used, unless they are few. With the mount option
+        // `discard`, that can wait for the disk, and this thread serves connections.
+        let size = u64::from(writer.active_segment.end().size);
+        if writer.preallocated_end.saturating_sub(size) > size / UNUSED_BLOCKS_DIVISOR {
             let trimmed = writer.file.set_len(size);
             self.fence_dir_on_error(
                 trimmed.map_err(|error| LogError::io(&writer.active_segment.path(), "trim", error)),

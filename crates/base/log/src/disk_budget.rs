@@ -1,5 +1,5 @@
-//! The share of a disk that background work may take: compaction, checks, moves, cold reads and a
-//! local export.
+//! The share of a disk that background work may take: compaction, checks, moves, cold reads, a
+//! local export, the filling of a replica, and the removal of files.
 //!
 //! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit
 //! of the journal in a hundred is slow, and shrink otherwise. Each worker pauses by itself, but
@@ -31,6 +31,12 @@ const BUSY_SYNCS_MIN: u64 = 10;
 /// A sync counts as one more sync for each such interval that it takes, because an overloaded disk
 /// completes only few.
 const LONG_SYNC_MS: u64 = 20;
+/// What writing a byte is assumed to take, for work that cannot measure it.
+const WRITE_NS_PER_BYTE: u64 = 4;
+/// A step of a removal frees what producers append in this fraction of a second,
+const REMOVAL_STEPS_PER_SECOND: u64 = 100;
+/// but at least this much, because a smaller step takes nearly as long.
+const REMOVAL_STEP_BYTES_MIN: u64 = 256 << 10;
 
 /// Throttles background work on one disk while it slows down commits of the journal. The module's
 /// documentation describes how.
@@ -51,6 +57,8 @@ struct SecondCounters {
     second: AtomicU64,
     syncs: AtomicU64,
     bytes: AtomicU64,
+    /// The part of `bytes` that background work has appended.
+    background_bytes: AtomicU64,
 }
 
 impl DiskBudget {
@@ -79,6 +87,13 @@ impl DiskBudget {
         self.current_counters(now).bytes.fetch_add(bytes, Relaxed);
     }
 
+    /// Records that background work has appended `bytes`. They must not count as the rate of the
+    /// producers, or that work would have to keep up with itself.
+    pub fn record_background_append(&self, bytes: u64, now: Duration) {
+        let counters = self.current_counters(now);
+        counters.background_bytes.fetch_add(bytes, Relaxed);
+    }
+
     /// Returns the counters of the current second. Two sets alternate between even and odd seconds.
     /// The first call in a new second resets its set, and shortens the pauses of background work by
     /// a sixteenth.
@@ -93,6 +108,7 @@ impl DiskBudget {
         if previous_second != now.as_secs() {
             counters.syncs.store(0, Relaxed);
             counters.bytes.store(0, Relaxed);
+            counters.background_bytes.store(0, Relaxed);
             // Large batches bypass the journal, so there may be too few commits to shorten the
             // pauses.
             self.pause_ratio
@@ -129,7 +145,7 @@ impl DiskBudget {
     /// Whether producers are writing.
     #[must_use]
     pub fn is_busy(&self, now: Duration) -> bool {
-        self.recent_max(now, |second| &second.syncs) >= BUSY_SYNCS_MIN
+        self.recent_max(now, |second| second.syncs.load(Relaxed)) >= BUSY_SYNCS_MIN
     }
 
     /// How long background work should pause after a step that has read or written `bytes`, and
@@ -142,6 +158,24 @@ impl DiskBudget {
         desired_pause.min(self.longest_pause(bytes, work_time, now))
     }
 
+    /// Like [`DiskBudget::pause_after`], for a step that has written `bytes` into the page cache.
+    /// The disk does that work later, so its time is estimated.
+    #[must_use]
+    pub fn pause_after_write(&self, bytes: u64, now: Duration) -> Duration {
+        let work_time = Duration::from_nanos(bytes.saturating_mul(WRITE_NS_PER_BYTE));
+        self.pause_after(bytes, work_time, now)
+    }
+
+    /// How many bytes of a file one step of its removal may free. A commit that meets a step waits
+    /// for all of it, so steps are as small as they can be and still keep up with the producers. An
+    /// idle disk sets no limit.
+    pub(crate) fn removal_step_bytes(&self, now: Duration) -> u64 {
+        if !self.is_busy(now) {
+            return u64::MAX;
+        }
+        (self.append_rate(now) / REMOVAL_STEPS_PER_SECOND).max(REMOVAL_STEP_BYTES_MIN)
+    }
+
     /// The longest pause after a step of background work, which handled `bytes` in `work_time`,
     /// with which that work still runs at twice the rate of the producers and so catches up. Zero
     /// on an idle disk, or if throttling is off. Use it in place of [`DiskBudget::pause_after`] for
@@ -151,22 +185,27 @@ impl DiskBudget {
         if !self.is_busy(now) || self.pause_ratio_max.load(Relaxed) == 0 {
             return Duration::ZERO;
         }
-        let min_bytes_per_second = self
-            .recent_max(now, |second| &second.bytes)
-            .saturating_mul(2)
-            .max(1);
+        let min_bytes_per_second = self.append_rate(now).saturating_mul(2).max(1);
         let step_time_max =
             Duration::from_micros(bytes.saturating_mul(1_000_000) / min_bytes_per_second);
         step_time_max.saturating_sub(work_time).min(PAUSE_MAX)
     }
 
+    /// The bytes that producers append in a second.
+    fn append_rate(&self, now: Duration) -> u64 {
+        self.recent_max(now, |second| {
+            let background_bytes = second.background_bytes.load(Relaxed);
+            second.bytes.load(Relaxed).saturating_sub(background_bytes)
+        })
+    }
+
     /// The higher value of the counter that `counter` selects, in this second and the one before.
-    fn recent_max(&self, now: Duration, counter: fn(&SecondCounters) -> &AtomicU64) -> u64 {
+    fn recent_max(&self, now: Duration, counter: fn(&SecondCounters) -> u64) -> u64 {
         let is_recent = |second: &&SecondCounters| second.second.load(Relaxed) + 1 >= now.as_secs();
         self.seconds
             .iter()
             .filter(is_recent)
-            .map(|second| counter(second).load(Relaxed))
+            .map(counter)
             .max()
             .unwrap_or(0)
     }
@@ -232,13 +271,7 @@ mod tests {
         });
         bench.append_times(35, &"a".repeat(100_000));
         let now = bench.sim.env().clock.monotonic();
-        assert_eq!(
-            bench
-                .dir
-                .disk_budget()
-                .recent_max(now, |second| &second.bytes),
-            3 << 20
-        );
+        assert_eq!(bench.dir.disk_budget().append_rate(now), 3 << 20);
     }
 
     #[test]
@@ -250,6 +283,28 @@ mod tests {
             STEP + budget.longest_pause(1_000_000, STEP, NOW),
             Duration::from_millis(10)
         );
+    }
+
+    #[test]
+    fn work_need_not_keep_up_with_its_own_appends() {
+        let budget = limited(10);
+        commit(&budget, 2, 200_000);
+        assert_eq!(budget.pause_after_write(1_000_000, NOW), Duration::ZERO);
+
+        budget.record_background_append(199_000_000, NOW);
+        let pause = budget.pause_after_write(1_000_000, NOW);
+        assert!(pause > Duration::from_millis(30), "{pause:?}");
+    }
+
+    #[test]
+    fn the_steps_of_a_removal_follow_the_rate_of_the_appends() {
+        let step_bytes = |bytes_per_commit| {
+            let budget = limited(10);
+            commit(&budget, u64::MAX, bytes_per_commit);
+            budget.removal_step_bytes(NOW)
+        };
+        assert_eq!([1_000, 200_000].map(step_bytes), [256 << 10, 2_000_000]);
+        assert_eq!(limited(10).removal_step_bytes(NOW), u64::MAX);
     }
 
     #[test]

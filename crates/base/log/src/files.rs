@@ -7,11 +7,12 @@ use std::sync::Arc;
 use env::disk::OpenMode;
 use env::{Disk, Env, File};
 
+use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 
-/// How much [`shrink`] truncates in one step. Tests use a small value because their files are
-/// small.
-const SHRINK_STEP_BYTES: u64 = if cfg!(test) { 50 } else { 1 << 20 };
+/// The most that [`shrink_while`] truncates in one step. Tests use a small value because their
+/// files are small.
+const SHRINK_STEP_BYTES_MAX: u64 = if cfg!(test) { 50 } else { 4 << 20 };
 
 /// Creates or overwrites a whole file in place, and returns it. This is not atomic, and the caller
 /// syncs the file.
@@ -76,31 +77,38 @@ pub(crate) fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
 }
 
 /// Truncates a file in steps before it is removed, so that commits do not have to wait. Not for
-/// files that somebody reads.
+/// files that somebody reads. Stops when `should_continue` returns false.
 ///
 /// Removing a large file at once makes the file system free all its blocks in one go, and with the
-/// `discard` option also tell the disk. Commits wait for that: 16 ms for 100 MiB on one disk, 39 ms
-/// for 64 MiB on another, but only 0.7 to 0.9 ms for one step. After each step, this pauses for as
-/// long as the step took. Errors are ignored because the removal that follows will report them.
-pub(crate) fn shrink(env: &Env, path: &Path) {
-    shrink_while(env, path, || true);
-}
-
-/// Truncates a large file in steps before it is removed, because freeing all its blocks at once
-/// would stall the syncs of producers. Sleeps after each step for as long as it took, and stops
-/// when `should_continue` returns false. Errors are left to the removal to report.
-pub(crate) fn shrink_while(env: &Env, path: &Path, should_continue: impl Fn() -> bool) {
+/// `discard` option also tell the disk. Commits wait for that, about a millisecond for each
+/// megabyte. While producers write, this pauses after each step for as long as it took. Errors are
+/// ignored because the removal that follows will report them.
+pub(crate) fn shrink_while(
+    env: &Env,
+    budget: &DiskBudget,
+    path: &Path,
+    should_continue: impl Fn() -> bool,
+) {
     let Ok(file) = env.disk.open(path, OpenMode::Write) else {
         return;
     };
     let mut len = file.len().unwrap_or(0);
-    while len > SHRINK_STEP_BYTES && should_continue() {
-        len -= SHRINK_STEP_BYTES;
+    loop {
         let started_at = env.clock.monotonic();
+        let step_bytes = budget.removal_step_bytes(started_at);
+        let step_bytes = step_bytes.min(SHRINK_STEP_BYTES_MAX);
+        if len <= step_bytes || !should_continue() {
+            return;
+        }
+
+        len -= step_bytes;
         if file.set_len(len).is_err() {
             return;
         }
-        env::thread::pause(env.clock.monotonic().saturating_sub(started_at));
+
+        let now = env.clock.monotonic();
+        let work_time = now.saturating_sub(started_at);
+        env::thread::pause(work_time.min(budget.longest_pause(step_bytes, work_time, now)));
     }
 }
 
@@ -127,17 +135,19 @@ mod tests {
         let path = Path::new("/large");
         write(disk, path, &[7; 120]).unwrap();
 
+        let shrink = |path| shrink_while(&env, &DiskBudget::default(), path, || true);
+
         let before = sim.disk.change_count();
-        shrink(&env, path);
+        shrink(path);
         assert_eq!(disk.read(path, 1000).unwrap(), [7; 20]);
         assert_eq!(sim.disk.change_count() - before, 2);
 
-        shrink(&env, path);
+        shrink(path);
         assert_eq!(
             sim.disk.change_count() - before,
             2,
             "the file is already small"
         );
-        shrink(&env, Path::new("/missing"));
+        shrink(Path::new("/missing"));
     }
 }

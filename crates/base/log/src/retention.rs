@@ -5,6 +5,8 @@
 //! changed, and recovery removes whatever a crash restores before it. Files are first renamed and
 //! then removed after a delay, so that readers that have just found them can finish.
 
+mod removal;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -82,6 +84,22 @@ impl Log {
         // The first look at a segment's age reads batches, and is cached. Do that before taking the
         // lock, so that syncs do not wait for it.
         let _ = self.preview_retention(limit);
+        self.ensure_writable()?;
+        // On a full disk, the deletion below may need this space.
+        let files_removed = self.remove_expired_files()?;
+
+        let mut report = self.roll_and_delete(limit, uploaded_end)?;
+        report.files_removed = files_removed + self.remove_expired_files()?;
+        Ok(report)
+    }
+
+    /// The part of [`Log::apply_tiered_retention`] that needs `sync_lock`. It frees no blocks,
+    /// because that takes long, and syncs that producers wait for need the lock too.
+    fn roll_and_delete(
+        &self,
+        limit: Offset,
+        uploaded_end: Option<Offset>,
+    ) -> Result<RetentionReport, LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         let config = self.config.load();
@@ -90,10 +108,7 @@ impl Log {
         // meanwhile.
         let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
         let limit = uploaded_end.map_or(limit, |end| end.min(limit));
-        let mut report = RetentionReport {
-            files_removed: self.remove_expired_files()?,
-            ..RetentionReport::default()
-        };
+        let mut report = RetentionReport::default();
         {
             let mut writer = self.writer.lock();
             // Measure the age by the records. A log that is closed between two calls never gets old
@@ -314,48 +329,7 @@ impl Log {
             delete_at,
             segments,
         });
-        report.files_removed += self.remove_expired_files()?;
         Ok(())
-    }
-
-    /// Removes files whose delay is over. If the disk is short of space, removes them without
-    /// delay.
-    pub(crate) fn remove_expired_files(&self) -> Result<usize, LogError> {
-        let now = self.env.clock.monotonic();
-        self.remove_files_due_at(if self.is_low_on_disk_space() {
-            Duration::MAX
-        } else {
-            now
-        })
-    }
-
-    /// Removes all files of deleted segments without delay. For a closed log, which has no readers
-    /// that could come back for them.
-    pub(crate) fn remove_all_deleted_files(&self) -> Result<(), LogError> {
-        self.remove_files_due_at(Duration::MAX).map(|_| ())
-    }
-
-    /// Removes the files of deleted segments whose `file.delete.delay.ms` is over at `now`, and
-    /// returns their number. First truncates files that nobody reads in steps, because freeing a
-    /// large file at once would stall syncs.
-    fn remove_files_due_at(&self, now: Duration) -> Result<usize, LogError> {
-        let mut pending_deletions = self.pending_deletions.lock();
-        let mut removed_count = 0;
-        for deletion in pending_deletions.extract_if(.., |deleted| deleted.delete_at <= now) {
-            for (segment, paths) in deletion.segments {
-                // A reader that found the segment earlier continues to read its file.
-                let is_unused =
-                    Arc::strong_count(&segment) == 1 && segment.raw_file_if_open().is_none();
-                for path in paths {
-                    if is_unused {
-                        files::shrink(&self.env, &path);
-                    }
-                    files::remove(&*self.env.disk, &path)?;
-                    removed_count += 1;
-                }
-            }
-        }
-        Ok(removed_count)
     }
 
     /// Deletes the records before the offset `new_start`, as for DeleteRecords. Readers no longer

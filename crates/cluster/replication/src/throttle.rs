@@ -3,6 +3,9 @@
 //!
 //! Only the bytes that shrink a replica's lag count. So a reassignment ends however fast producers
 //! write, and a replica that has caught up never waits, which would hold up the high watermark.
+//!
+//! Beside the rate, those bytes follow the budget of the disk that they are read from or written
+//! to, like all background work ([`log::DiskBudget`]).
 
 use std::time::Duration;
 
@@ -17,6 +20,9 @@ const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
 /// The longest delay before the throttle is checked again, because the rate may change.
 const DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// Pauses for the disks add up to at most this.
+const PAUSES_MAX: Duration = Duration::from_secs(1);
 
 const MICROS_PER_SECOND: i128 = 1_000_000;
 
@@ -41,6 +47,8 @@ struct ThrottleState {
     /// In millionths of a byte. Below zero it makes up for timers that fire late.
     debt: i128,
     updated_at: Duration,
+    /// The end of the pauses that the disks' budgets have demanded.
+    paused_until: Duration,
 }
 
 impl Default for Throttle {
@@ -49,6 +57,7 @@ impl Default for Throttle {
             bytes_per_second: u64::MAX,
             debt: 0,
             updated_at: Duration::ZERO,
+            paused_until: Duration::ZERO,
         }))
     }
 }
@@ -89,7 +98,15 @@ impl Throttle {
         let mut state = self.0.lock();
         state.advance(now);
         let micros = state.debt.max(0) / i128::from(state.bytes_per_second);
-        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX)).min(DELAY_MAX)
+        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+            .max(state.paused_until.saturating_sub(now))
+            .min(DELAY_MAX)
+    }
+
+    /// Delays the next chunk by a pause that the budget of a disk demands.
+    pub fn add_pause(&self, pause: Duration, now: Duration) {
+        let mut state = self.0.lock();
+        state.paused_until = (state.paused_until.max(now) + pause).min(now + PAUSES_MAX);
     }
 
     /// Charges `bytes`, of which `prepaid` were charged in advance.
@@ -139,6 +156,18 @@ mod tests {
             throttle.delay(now + Duration::from_secs(61)),
             Duration::ZERO
         );
+    }
+
+    #[test]
+    fn pauses_for_a_disk_delay_the_next_chunk_at_any_rate() {
+        let throttle = Throttle::default();
+        let now = Duration::from_secs(5);
+        throttle.add_pause(Duration::from_millis(20), now);
+        throttle.add_pause(Duration::from_millis(30), now);
+        assert_eq!(throttle.delay(now), Duration::from_millis(50));
+
+        throttle.add_pause(Duration::from_secs(60), now);
+        assert_eq!(throttle.delay(now + PAUSES_MAX), Duration::ZERO);
     }
 
     #[test]

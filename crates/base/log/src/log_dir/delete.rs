@@ -381,7 +381,9 @@ impl LogDir {
                 if extension.starts_with(names::LOG));
             if is_segment && !in_use.contains(&OsString::from(&entry.name)) {
                 let path = dir.join(&entry.name);
-                files::shrink_while(&self.env, &path, || self.may_remove_files());
+                files::shrink_while(&self.env, self.disk_budget(), &path, || {
+                    self.may_remove_files()
+                });
                 if !self.may_remove_files() {
                     return Ok(());
                 }

@@ -550,6 +550,8 @@ impl Partition {
         };
         let at_least_one = throttled_high_watermark.is_some() || response_limit.at_least_one;
 
+        let clock = &self.context.env.clock;
+        let throttled_since = throttled_high_watermark.map(|_| clock.monotonic());
         match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait) {
             Ok(Some(slice)) if slice.is_empty() => Ok(ReadOutcome::ResponseFull),
             Ok(Some(mut slice)) => {
@@ -568,7 +570,13 @@ impl Partition {
                         slice.next_offset - position.offset,
                         high_watermark - previous_high_watermark,
                     );
-                    throttle.charge(charged_bytes, 0, self.context.env.clock.monotonic());
+                    let now = clock.monotonic();
+                    throttle.charge(charged_bytes, 0, now);
+
+                    let disk_bytes = charged_bytes.min(slice.disk_bytes as u64);
+                    let read_time = now.saturating_sub(throttled_since.unwrap_or(now));
+                    let budget = self.storage.dir.disk_budget();
+                    throttle.add_pause(budget.pause_after(disk_bytes, read_time, now), now);
                 }
 
                 let streams_more = throttled_high_watermark.is_none()

@@ -263,9 +263,13 @@ impl FollowedPartitions {
             0
         };
         let prepaid = std::mem::take(&mut followed.prepaid_bytes);
-        self.context
-            .follower_throttle
-            .charge(bytes, prepaid, self.context.env.clock.monotonic());
+        let throttle = &self.context.follower_throttle;
+        let now = self.context.env.clock.monotonic();
+        throttle.charge(bytes, prepaid, now);
+
+        let budget = followed.partition.storage().dir.disk_budget();
+        budget.record_background_append(bytes, now);
+        throttle.add_pause(budget.pause_after_write(bytes, now), now);
 
         followed.is_new_replica &= is_behind;
         followed.throttled_high_watermark = (is_throttled && is_behind).then_some(high_watermark);

@@ -150,7 +150,7 @@ fn a_close_stops_the_removal_at_its_next_step() {
     let file: Arc<dyn File> = sim.disk.open(&file, OpenMode::Read).unwrap();
     let asked = std::cell::Cell::new(0);
     let path = doomed(&sim)[0].join(names::segment_file(Offset(0), names::LOG));
-    files::shrink_while(&sim.env(), &path, || {
+    files::shrink_while(&sim.env(), dir.disk_budget(), &path, || {
         asked.set(asked.get() + 1);
         if asked.get() == 2 {
             dir.close().unwrap();

@@ -21,9 +21,6 @@ use super::follower_reads;
 use crate::fetch_sessions::{FetchPlan, RequestedPartition, TopicKey};
 use crate::output::{Chunk, FileChunk};
 
-/// The broker cannot see how long a reader writes, so it assumes a disk of 250 MB/s.
-const COPY_NS_PER_BYTE: u64 = 4;
-
 /// What a read attempt found for one partition.
 pub(super) struct PartitionFetch {
     pub(super) log: Option<Arc<Partition>>,
@@ -187,10 +184,9 @@ impl ReadAttempt {
             let bytes = partition.fetched.as_ref().ok()?.slice.len() as u64;
             let storage = partition.log.as_ref()?.storage();
             let budget = storage.dir.disk_budget();
-            let write_time = Duration::from_nanos(bytes * COPY_NS_PER_BYTE);
             budget
                 .is_busy(now)
-                .then(|| budget.pause_after(bytes, write_time, now))
+                .then(|| budget.pause_after_write(bytes, now))
         });
         let sum = pauses.reduce(|sum, pause| sum + pause);
         sum.map_or(Duration::ZERO, |total| total.max(Duration::from_millis(1)))
