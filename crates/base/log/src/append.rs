@@ -17,6 +17,7 @@ use crate::log::unsynced::PendingFile;
 use crate::log::{Log, LogWriter};
 use crate::names;
 use crate::producers::SequenceCheck;
+use crate::region::BatchBoundary;
 use crate::segment::{BatchSummary, Segment, is_valid_timestamp};
 use crate::validate::{self, AppendOptions, AppendOrigin, PreparedBatches, parse_end_txn_marker};
 
@@ -55,6 +56,7 @@ const UNUSED_BLOCKS_DIVISOR: u64 = 64;
 
 /// Batches that have their offsets, in the form in which they are written.
 pub(crate) struct AppendBlock<'a> {
+    pub first_offset: Offset,
     pub size: u32,
     pub buffers: SmallVec<IoSlice<'a>, 8>,
     pub batches: SmallVec<BatchSummary, 4>,
@@ -172,6 +174,7 @@ impl Log {
             next_offset = batch.header.next_offset();
         }
         let block = AppendBlock {
+            first_offset,
             size,
             buffers: prepared
                 .iter()
@@ -287,6 +290,11 @@ impl Log {
             .record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.is_active_segment_dirty = true;
+        let start = BatchBoundary {
+            position,
+            offset: block.first_offset,
+        };
+        writer.active_segment.freshness.record_append_start(start);
         if position == 0 {
             writer.first_timestamp =
                 Some(first_batch.max_timestamp).filter(|time| is_valid_timestamp(*time));

@@ -31,7 +31,7 @@ const BUSY_SYNCS_MIN: u64 = 10;
 /// A sync counts as one more sync for each such interval that it takes, because an overloaded disk
 /// completes only few.
 const LONG_SYNC_MS: u64 = 20;
-/// What writing a byte is assumed to take, for work that cannot measure it.
+/// Work that cannot see how long its writes take assumes a disk of 250 MB/s.
 const WRITE_NS_PER_BYTE: u64 = 4;
 /// A step of a removal frees what producers append in this fraction of a second,
 const REMOVAL_STEPS_PER_SECOND: u64 = 100;

@@ -107,6 +107,9 @@ impl Log {
             let size = fitting.iter().map(|batch| batch.bytes.len()).sum();
             let (fitting_bytes, later_bytes) = bytes.split_at(size);
             let block = AppendBlock {
+                first_offset: fitting
+                    .first()
+                    .map_or(self.log_end(), |batch| batch.header.base_offset),
                 size: u32::try_from(size).unwrap_or(u32::MAX),
                 buffers: std::iter::once(IoSlice::new(fitting_bytes)).collect(),
                 batches: fitting

@@ -8,7 +8,11 @@
 //! - A read of this process misses the page cache among them ([`WatchedFile`]).
 //!
 //! Bytes never become fresh again, and nothing is fresh after a start.
+//!
+//! The positions of the last few appends are kept too. A reader at the tail begins at one of them,
+//! so it need not read any header to find its first batch.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -17,11 +21,17 @@ use std::time::Duration;
 use env::disk::PAGE_BYTES;
 use env::{Clock, File};
 use parking_lot::Mutex;
+use records::Offset;
+
+use crate::region::BatchBoundary;
 
 /// The appends of this long a time form a generation, and expire together.
 const GENERATION_DURATION: Duration = Duration::from_secs(1);
 /// How long after its first append a generation expires.
 pub(crate) const FRESH_FOR: Duration = GENERATION_DURATION.saturating_mul(2);
+
+/// How many appends have their positions kept. A follower is seldom further behind.
+const RECENT_APPENDS: usize = 16;
 
 /// The fresh end of one segment.
 #[derive(Debug, Default)]
@@ -31,6 +41,8 @@ pub(crate) struct Freshness(Mutex<Option<Generations>>);
 struct Generations {
     older: Generation,
     newer: Generation,
+    /// Where the last appends begin, oldest first.
+    recent_appends: VecDeque<BatchBoundary>,
     clock: Arc<dyn Clock>,
 }
 
@@ -61,9 +73,34 @@ impl Freshness {
                 *empty = Some(Generations {
                     older: generation,
                     newer: generation,
+                    recent_appends: VecDeque::new(),
                     clock: clock.clone(),
                 });
             }
+        }
+    }
+
+    /// Keeps the position and the first offset of an append that has succeeded.
+    pub fn record_append_start(&self, start: BatchBoundary) {
+        if let Some(Generations { recent_appends, .. }) = &mut *self.0.lock() {
+            if recent_appends.len() == RECENT_APPENDS {
+                recent_appends.pop_front();
+            }
+            recent_appends.push_back(start);
+        }
+    }
+
+    /// The start of the recent append whose first offset is `offset`, if there is one.
+    pub fn append_starting_at(&self, offset: Offset) -> Option<BatchBoundary> {
+        let generations = self.0.lock();
+        let mut starts = generations.as_ref()?.recent_appends.iter().copied();
+        starts.rfind(|start| start.offset == offset)
+    }
+
+    /// Frees the positions of the appends, when the segment takes no more.
+    pub fn forget_append_starts(&self) {
+        if let Some(generations) = &mut *self.0.lock() {
+            generations.recent_appends = VecDeque::new();
         }
     }
 
@@ -80,6 +117,7 @@ impl Freshness {
             older,
             newer,
             clock,
+            ..
         } = generations.as_ref()?;
         let now = clock.monotonic();
         let oldest = [older, newer]

@@ -260,6 +260,20 @@ impl Log {
             wait,
         };
 
+        let result_of = |slice: LogSlice, position: u32| {
+            if slice.is_empty() {
+                return Some((LogSlice::empty(from), false));
+            }
+            let end_position = u64::from(position) + slice.len() as u64;
+            Some((slice, end_position == u64::from(segment_end.size)))
+        };
+
+        if let Some(start) = segment.freshness.append_starting_at(from)
+            && let Some(slice) = self.read_zero_copy(view, &file, start, limits)?
+        {
+            return Ok(result_of(slice, start.position));
+        }
+
         let Some(first_batch) = self.locate_batch(segment, reader, segment_end, from, wait)? else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
             // damage.
@@ -275,39 +289,34 @@ impl Log {
         };
         view.check_first_batch(&first_batch, from)?;
 
-        let slice = match self.read_zero_copy(view, &file, &first_batch, limits)? {
+        let start = BatchBoundary {
+            position: first_batch.position,
+            offset: first_batch.header.base_offset,
+        };
+        let slice = match self.read_zero_copy(view, &file, start, limits)? {
             Some(slice) => slice,
             None => self.read_verified(view, &first_batch, limits)?,
         };
-        if slice.is_empty() {
-            return Ok(Some((LogSlice::empty(from), false)));
-        }
-        let reached_segment_end =
-            u64::from(first_batch.position) + slice.len() as u64 == u64::from(segment_end.size);
-        Ok(Some((slice, reached_segment_end)))
+        Ok(result_of(slice, start.position))
     }
 
-    /// Returns the batches from `first_batch` on as a region of `file`, for `sendfile`. That is
+    /// Returns the batches from `start` on as a region of `file`, for `sendfile`. That is
     /// only allowed while they are *fresh*: just written by this process, and never evicted from
     /// the page cache. `None` if they have to be loaded and verified instead.
     fn read_zero_copy(
         &self,
         view: SegmentView<'_>,
         file: &Arc<dyn File>,
-        first_batch: &LocatedBatch,
+        start: BatchBoundary,
         limits: ReadLimits,
     ) -> Result<Option<LogSlice>, LogError> {
         let freshness = &view.segment.freshness;
-        let is_fresh = || freshness.is_fresh_from(first_batch.position.into());
+        let is_fresh = || freshness.is_fresh_from(start.position.into());
         if !limits.allows_zero_copy || !is_fresh() {
             return Ok(None);
         }
 
-        let start = BatchBoundary {
-            position: first_batch.position,
-            offset: first_batch.header.base_offset,
-        };
-        let read_end = match self.find_read_end(view, first_batch.position, limits) {
+        let read_end = match self.find_read_end(view, start.position, limits) {
             Err(LogError::Damaged { .. }) => return Ok(None),
             read_end => read_end?,
         };

@@ -486,6 +486,7 @@ impl Segment {
     /// and returns the indexes for writing. From now on, the file and the indexes stay in memory
     /// only while somebody uses them.
     pub fn seal(&self) -> Arc<SegmentIndex> {
+        self.freshness.forget_append_starts();
         let index = Arc::new(self.index_snapshot());
         let mut state = self.state.write();
         state.index = IndexLocation::Sealed(Arc::downgrade(&index));

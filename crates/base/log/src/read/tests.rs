@@ -52,6 +52,19 @@ fn new_records_are_read_without_the_disk() {
 }
 
 #[test]
+fn a_reader_at_the_tail_reads_no_header() {
+    let bench = Bench::new(LogConfig::default());
+    let starts = Vec::from_iter((0..20).map(|_| bench.append(&["a", "b"]).first_offset));
+    let expected = bench.log.read(starts[10], Offset::MAX, 1 << 20).unwrap();
+
+    // Any read of the file would now miss the page cache.
+    bench.sim.disk.drop_page_cache();
+    let slice = in_memory(&bench, starts[10], 1 << 20).expect("no header is read");
+    assert!(!slice.regions[0].is_sendable(slice.len()));
+    assert_eq!(content(&slice), content(&expected));
+}
+
+#[test]
 fn reads_from_memory_and_from_disk_return_the_same_batches() {
     let bench = bench();
     for bytes_max in [1, 1_000, 50_000, 1 << 20] {
@@ -91,7 +104,12 @@ fn a_read_from_memory_never_waits() {
     bench.sim.disk.drop_page_cache();
     bench.sim.disk.stall_reads(true);
 
-    let read = |from| in_memory(&bench, from, 1 << 20);
+    // A read that begins at a recent append finds its region without the file.
+    let read = |from| {
+        in_memory(&bench, from, 1 << 20)?.regions[0]
+            .load_in_memory()
+            .unwrap()
+    };
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| bench.log.read(Offset(0), Offset::MAX, 1 << 20));
         for _ in 0..100 {

@@ -80,7 +80,6 @@ mod tests {
     use env::Disk;
     use records::Offset;
 
-    use super::*;
     use crate::LogConfig;
     use crate::testing::Bench;
 
