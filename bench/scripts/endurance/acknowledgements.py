@@ -64,7 +64,7 @@ Run = Callable[[Load, int], Any]
 
 
 def build_publishers(directory: Path) -> None:
-    """Compiles the client for AMQP and JetStream."""
+    """Compiles the client for AMQP, JetStream and MQTT."""
     shutil.copytree(HERE / "publishers", directory, dirs_exist_ok=True)
     for step in (["vet"], ["build", "-buildvcs=false", "-o", "load"]):
         install.run("the publishers", [install.go(), *step, "."], cwd=directory, env=os.environ | {"GOTOOLCHAIN": "local"})
@@ -134,7 +134,7 @@ def on_floor(load: Load, seconds: int) -> Any:
 
 
 def publish(urls: list[str], load: Load, seconds: int) -> Any:
-    """AMQP or JetStream, on new queues or streams."""
+    """AMQP, JetStream or MQTT, on new queues, streams or topics."""
     options = {"connections": load.connections, "window": load.window, "rate": load.rate, "bytes": 1000 * load.kilobytes,
                "queues": load.partitions, "time": f"{seconds}s"}
     return json.loads(subprocess.check_output([PUBLISHERS.ready() / "load", *(f"-{key}={it}" for key, it in options.items()), *urls]))

@@ -1,7 +1,7 @@
 """The disks of three nodes stall in turn, while producers send at a fixed rate."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import cycle
@@ -45,14 +45,15 @@ def stalls() -> Iterator[None]:
 
 
 CONDITIONS: dict[str, Callable[[], AbstractContextManager[None]]] = {"healthy": nullcontext, "stalls": stalls}
+COLUMNS = [f"{condition}: {figure} in ms" for condition in CONDITIONS for figure in FIGURES]
 
 
-def row(title: str, run: Run) -> list[str]:
+def row(title: str, run: Run, conditions: Iterable[str] = CONDITIONS) -> list[str]:
     """The latencies under each condition."""
     run(LOAD, WARM_SECONDS)
     cells = [title]
-    for condition in CONDITIONS.values():
-        with condition():
+    for condition in conditions:
+        with CONDITIONS[condition]():
             latencies = [run(LOAD, SECONDS)["latency"] for _ in range(publishing.REPEATS)]
         cells += [publishing.spread([it[key] / 1000 for it in latencies], 2) for key in FIGURES.values()]
     print(*cells, sep=" | ", flush=True)
@@ -62,7 +63,7 @@ def row(title: str, run: Run) -> list[str]:
 def table(names: list[str]) -> publishing.Table:
     """A row for each server and protocol."""
     WORK.mkdir(parents=True, exist_ok=True)
-    rows = [["server", *(f"{condition}: {figure} in ms" for condition in CONDITIONS for figure in FIGURES)]]
+    rows = [["server", *COLUMNS]]
     for name in names:
         with ExitStack() as cleanup:
             if name == "RabbitMQ":

@@ -1,4 +1,4 @@
-// Publishes to replicated queues of AMQP or streams of JetStream, and prints the rate and the latency of the acknowledgements.
+// Publishes to replicated queues of AMQP, streams of JetStream or topics of MQTT, and prints the rate and the latency of the acknowledgements.
 // Its arguments are the URLs of the nodes.
 package main
 
@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -25,7 +26,7 @@ var (
 	window      = flag.Int("window", 1, "messages in flight on each connection")
 	rate        = flag.Int("rate", 0, "messages a second; 0 sends as many as the window allows")
 	size        = flag.Int("bytes", 1000, "the size of a message")
-	queues      = flag.Int("queues", 12, "queues or streams")
+	queues      = flag.Int("queues", 12, "queues, streams or topics")
 	warmUp      = flag.Duration("warm-up", time.Second, "the time before the measurement")
 	measured    = flag.Duration("time", 3*time.Second, "the time of the measurement")
 )
@@ -82,10 +83,31 @@ func dialJetStream(url string) client {
 	}
 }
 
+// dialMQTT publishes with QoS 1. The empty client id lets the server choose one.
+func dialMQTT(url string) client {
+	wait := func(token mqtt.Token) {
+		token.Wait()
+		check(token.Error())
+	}
+	options := mqtt.NewClientOptions().AddBroker(url).SetAutoReconnect(false)
+	connection := mqtt.NewClient(options.SetConnectionLostHandler(func(_ mqtt.Client, err error) { check(err) }))
+	wait(connection.Connect())
+
+	// A topic of MQTT needs no declaration.
+	return client{
+		create:  func(string) {},
+		remove:  func(string) {},
+		publish: func(queue string, body []byte) { wait(connection.Publish("load/"+queue, 1, false, body)) },
+	}
+}
+
 func dial(number int) client {
 	url := flag.Arg(number % flag.NArg())
 	if strings.HasPrefix(url, "amqp") {
 		return dialAMQP(url)
+	}
+	if strings.HasPrefix(url, "mqtt") {
+		return dialMQTT(url)
 	}
 	return dialJetStream(url)
 }
