@@ -12,12 +12,12 @@ use smallvec::SmallVec;
 use crate::config::{Durability, LogConfig};
 use crate::error::{AppendError, LogError};
 use crate::files;
+use crate::fresh::BatchBoundary;
 use crate::journal::handle::JournalHandle;
 use crate::log::unsynced::PendingFile;
 use crate::log::{Log, LogWriter};
 use crate::names;
 use crate::producers::SequenceCheck;
-use crate::region::BatchBoundary;
 use crate::segment::{BatchSummary, Segment, is_valid_timestamp};
 use crate::validate::{self, AppendOptions, AppendOrigin, PreparedBatches, parse_end_txn_marker};
 

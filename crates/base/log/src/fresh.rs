@@ -23,8 +23,6 @@ use env::{Clock, File};
 use parking_lot::Mutex;
 use records::Offset;
 
-use crate::region::BatchBoundary;
-
 /// The appends of this long a time form a generation, and expire together.
 const GENERATION_DURATION: Duration = Duration::from_secs(1);
 /// How long after its first append a generation expires.
@@ -32,6 +30,13 @@ pub(crate) const FRESH_FOR: Duration = GENERATION_DURATION.saturating_mul(2);
 
 /// How many appends have their positions kept. A follower is seldom further behind.
 const RECENT_APPENDS: usize = 16;
+
+/// A position between two batches, with its offset.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchBoundary {
+    pub position: u32,
+    pub offset: Offset,
+}
 
 /// The fresh end of one segment.
 #[derive(Debug, Default)]

@@ -29,6 +29,7 @@
 pub(crate) mod damage;
 pub(crate) mod durability;
 pub(crate) mod repair;
+mod resume;
 pub(crate) mod suspects;
 pub(crate) mod unsynced;
 

@@ -20,9 +20,10 @@ use records::Offset;
 
 use crate::check::{LocatedBatch, SegmentView};
 use crate::error::{LogError, ReadError};
+use crate::fresh::BatchBoundary;
 use crate::index::{SegmentIndex, to_relative_offset};
 use crate::log::Log;
-use crate::region::{BatchBoundary, FreshBatches, Region};
+use crate::region::{FreshBatches, Region};
 use crate::segment::{Segment, SegmentEnd};
 use crate::slice::{DiskWait, LogSlice};
 use crate::walk::check_offset_order;

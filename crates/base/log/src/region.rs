@@ -12,9 +12,9 @@ use bytes::Bytes;
 use env::File;
 use env::disk::CachedOnly;
 use parking_lot::Mutex;
-use records::{LeaderEpoch, Offset};
+use records::LeaderEpoch;
 
-use crate::fresh::Freshness;
+use crate::fresh::{BatchBoundary, Freshness};
 use crate::page_cache::is_cached;
 use crate::walk::{BatchWalk, WalkError, check_offset_order, to_usize};
 
@@ -44,13 +44,6 @@ pub(crate) struct FreshBatches {
     pub epoch: Option<LeaderEpoch>,
     /// Where the last verification ended, so that the next part need not begin at `start`.
     pub verified_up_to: Mutex<BatchBoundary>,
-}
-
-/// A position between two batches, with its offset.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchBoundary {
-    pub position: u32,
-    pub offset: Offset,
 }
 
 impl Region {

@@ -26,7 +26,7 @@ impl LogRecovery<'_> {
             return;
         };
 
-        segment.skip_to(point);
+        segment.skip_to(point.last_batch, point.max_timestamp);
         let has_later_epochs =
             self.stored_epochs.is_none() || self.epochs_valid_end < point.end_offset();
         if !self.is_clean && has_later_epochs {

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use env::disk::OpenMode;
 
+use records::Offset;
+
 use super::*;
 use crate::fresh::FRESH_FOR;
 use crate::testing::Bench;

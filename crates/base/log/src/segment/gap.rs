@@ -1,4 +1,4 @@
-//! The batches that the opening of a log has skipped with a [`ResumePoint`], and that are therefore
+//! The batches that the opening of a log has skipped with a resume point, and that are therefore
 //! missing from the segment's indexes.
 //!
 //! A look-up after the gap does not need them, so appends and consumers at the tail never read the
@@ -9,16 +9,17 @@ use std::sync::Arc;
 use env::File;
 use records::Offset;
 
-use super::{IndexLocation, NoFile, REBUILT_INDEX_INTERVAL_BYTES, Segment};
+use super::{
+    IndexLocation, LastBatch, MaxTimestamp, NoFile, REBUILT_INDEX_INTERVAL_BYTES, Segment,
+};
 use crate::error::LogError;
 use crate::index::{IndexGap, SegmentIndex, to_relative_offset};
-use crate::resume::ResumePoint;
 use crate::walk::WalkError;
 
 impl Segment {
-    /// While a segment is being rebuilt from its file: moves its end forward to that of `point`.
-    pub fn skip_to(&self, point: &ResumePoint) {
-        let last_batch = point.last_batch;
+    /// While a segment is being rebuilt from its file: moves its end forward to that of
+    /// `last_batch`. `max_timestamp` is the greatest one up to there.
+    pub fn skip_to(&self, last_batch: LastBatch, max_timestamp: Option<MaxTimestamp>) {
         let relative_offset = to_relative_offset(self.base_offset, last_batch.summary.last_offset);
 
         let mut guard = self.state.write();
@@ -33,16 +34,16 @@ impl Segment {
                 });
                 index.push_offset(relative_offset, last_batch.position);
             }
-            if let Some(max) = point.max_timestamp {
+            if let Some(max) = max_timestamp {
                 let relative_offset = to_relative_offset(self.base_offset, max.offset);
                 index.push_time(max.timestamp, relative_offset);
             }
         }
 
         state.size = last_batch.position + last_batch.summary.size;
-        state.next_offset = point.end_offset();
+        state.next_offset = last_batch.summary.last_offset.next();
         state.bytes_since_index_entry = last_batch.summary.size;
-        state.max_timestamp = Some(point.max_timestamp);
+        state.max_timestamp = Some(max_timestamp);
         state.last_batch = Some(last_batch);
     }
 
