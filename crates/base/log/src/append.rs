@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use crate::config::{Durability, LogConfig};
 use crate::error::{AppendError, LogError};
 use crate::files;
+use crate::fresh::BatchBoundary;
 use crate::journal::handle::JournalHandle;
 use crate::log::unsynced::PendingFile;
 use crate::log::{Log, LogWriter};
@@ -50,8 +51,12 @@ pub struct AppendInfo {
 /// The kernel accepts at most this many buffers in one write.
 const WRITE_BUFFERS_MAX: usize = 1024;
 
+/// A sealed segment keeps unused blocks up to its size divided by this.
+const UNUSED_BLOCKS_DIVISOR: u64 = 64;
+
 /// Batches that have their offsets, in the form in which they are written.
 pub(crate) struct AppendBlock<'a> {
+    pub first_offset: Offset,
     pub size: u32,
     pub buffers: SmallVec<IoSlice<'a>, 8>,
     pub batches: SmallVec<BatchSummary, 4>,
@@ -169,6 +174,7 @@ impl Log {
             next_offset = batch.header.next_offset();
         }
         let block = AppendBlock {
+            first_offset,
             size,
             buffers: prepared
                 .iter()
@@ -284,6 +290,11 @@ impl Log {
             .record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.is_active_segment_dirty = true;
+        let start = BatchBoundary {
+            position,
+            offset: block.first_offset,
+        };
+        writer.active_segment.freshness.record_append_start(start);
         if position == 0 {
             writer.first_timestamp =
                 Some(first_batch.max_timestamp).filter(|time| is_valid_timestamp(*time));
@@ -458,9 +469,10 @@ impl Log {
             }
         }
 
-        if writer.preallocated_end > 0 {
-            // Frees reserved blocks that were not used.
-            let size = u64::from(writer.active_segment.end().size);
+        // Frees reserved blocks that were not used, unless they are few. With the mount option
+        // `discard`, that can wait for the disk, and this thread serves connections.
+        let size = u64::from(writer.active_segment.end().size);
+        if writer.preallocated_end.saturating_sub(size) > size / UNUSED_BLOCKS_DIVISOR {
             let trimmed = writer.file.set_len(size);
             self.fence_dir_on_error(
                 trimmed.map_err(|error| LogError::io(&writer.active_segment.path(), "trim", error)),

@@ -20,9 +20,10 @@ use records::Offset;
 
 use crate::check::{LocatedBatch, SegmentView};
 use crate::error::{LogError, ReadError};
+use crate::fresh::BatchBoundary;
 use crate::index::{SegmentIndex, to_relative_offset};
 use crate::log::Log;
-use crate::region::{BatchBoundary, FreshBatches, Region};
+use crate::region::{FreshBatches, Region};
 use crate::segment::{Segment, SegmentEnd};
 use crate::slice::{DiskWait, LogSlice};
 use crate::walk::check_offset_order;
@@ -260,6 +261,20 @@ impl Log {
             wait,
         };
 
+        let result_of = |slice: LogSlice, position: u32| {
+            if slice.is_empty() {
+                return Some((LogSlice::empty(from), false));
+            }
+            let end_position = u64::from(position) + slice.len() as u64;
+            Some((slice, end_position == u64::from(segment_end.size)))
+        };
+
+        if let Some(start) = segment.freshness.append_starting_at(from)
+            && let Some(slice) = self.read_zero_copy(view, &file, start, limits)?
+        {
+            return Ok(result_of(slice, start.position));
+        }
+
         let Some(first_batch) = self.locate_batch(segment, reader, segment_end, from, wait)? else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
             // damage.
@@ -275,39 +290,34 @@ impl Log {
         };
         view.check_first_batch(&first_batch, from)?;
 
-        let slice = match self.read_zero_copy(view, &file, &first_batch, limits)? {
+        let start = BatchBoundary {
+            position: first_batch.position,
+            offset: first_batch.header.base_offset,
+        };
+        let slice = match self.read_zero_copy(view, &file, start, limits)? {
             Some(slice) => slice,
             None => self.read_verified(view, &first_batch, limits)?,
         };
-        if slice.is_empty() {
-            return Ok(Some((LogSlice::empty(from), false)));
-        }
-        let reached_segment_end =
-            u64::from(first_batch.position) + slice.len() as u64 == u64::from(segment_end.size);
-        Ok(Some((slice, reached_segment_end)))
+        Ok(result_of(slice, start.position))
     }
 
-    /// Returns the batches from `first_batch` on as a region of `file`, for `sendfile`. That is
+    /// Returns the batches from `start` on as a region of `file`, for `sendfile`. That is
     /// only allowed while they are *fresh*: just written by this process, and never evicted from
     /// the page cache. `None` if they have to be loaded and verified instead.
     fn read_zero_copy(
         &self,
         view: SegmentView<'_>,
         file: &Arc<dyn File>,
-        first_batch: &LocatedBatch,
+        start: BatchBoundary,
         limits: ReadLimits,
     ) -> Result<Option<LogSlice>, LogError> {
         let freshness = &view.segment.freshness;
-        let is_fresh = || freshness.is_fresh_from(first_batch.position.into());
+        let is_fresh = || freshness.is_fresh_from(start.position.into());
         if !limits.allows_zero_copy || !is_fresh() {
             return Ok(None);
         }
 
-        let start = BatchBoundary {
-            position: first_batch.position,
-            offset: first_batch.header.base_offset,
-        };
-        let read_end = match self.find_read_end(view, first_batch.position, limits) {
+        let read_end = match self.find_read_end(view, start.position, limits) {
             Err(LogError::Damaged { .. }) => return Ok(None),
             read_end => read_end?,
         };
@@ -426,7 +436,9 @@ impl Log {
         }
 
         let relative_offset = to_relative_offset(segment.base_offset, from);
-        let hint = self.with_index(segment, wait, |index| index.floor_entry(relative_offset))?;
+        let hint = self.with_index(segment, from, wait, |index| {
+            index.floor_entry(relative_offset)
+        })?;
         let mut walk = segment.headers_hinted(file, hint, 0, segment_end.size);
         let starts_at_hint = walk.position() > 0;
         while let Some((position, header)) = walk.next().map_err(to_error)? {
@@ -485,7 +497,8 @@ impl Log {
         }
 
         let relative_offset = to_relative_offset(segment.base_offset, end_offset);
-        let hint = self.with_index(segment, wait, |index| {
+        // Without a hint, the walk covers only this read. So it never needs a gap filled.
+        let hint = self.with_index(segment, Offset::MAX, wait, |index| {
             index.last_entry_before(relative_offset, position_limit)
         })?;
         let mut walk = segment.headers_hinted(file, hint, position, segment_end.size);
@@ -532,18 +545,21 @@ impl Log {
         Ok(read_end)
     }
 
-    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them, or fails if
-    /// the read must not wait.
+    /// Runs `inspect` on the segment's indexes for the offsets from `from` on. If they are not in
+    /// memory, loads them, or fails if the read must not wait.
     pub(crate) fn with_index<T>(
         &self,
         segment: &Segment,
+        from: Offset,
         wait: DiskWait,
         inspect: impl FnOnce(&SegmentIndex) -> T,
     ) -> Result<T, LogError> {
         match wait {
-            DiskWait::Allowed => segment.with_index(&*self.env.disk, &self.segment_cache, inspect),
+            DiskWait::Allowed => {
+                segment.with_index(&*self.env.disk, &self.segment_cache, from, inspect)
+            }
             DiskWait::Never => segment
-                .with_loaded_index(inspect)
+                .with_loaded_index(from, inspect)
                 .map_err(|_| LogError::NotInMemory),
         }
     }
