@@ -24,7 +24,7 @@ pub struct Agent {
     caller: Caller,
     pub(crate) client_id: Arc<str>,
     /// The node's epoch when the caller's request arrived.
-    epoch: link::NodeEpoch,
+    pub(crate) epoch: link::NodeEpoch,
 }
 
 impl Agent {

@@ -64,6 +64,7 @@ impl Agent {
         run: &mut SettlementRun<'_>,
         reader: &mut DeadLetterReader,
     ) -> Result<()> {
+        self.gateway.router.require_epoch(self.epoch)?;
         let mut commit = RedriveCommit {
             agent: self,
             flow: self.new_write_flow(),
