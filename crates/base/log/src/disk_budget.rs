@@ -33,10 +33,6 @@ const BUSY_SYNCS_MIN: u64 = 10;
 const LONG_SYNC_MS: u64 = 20;
 /// Work that cannot see how long its writes take assumes a disk of 250 MB/s.
 const WRITE_NS_PER_BYTE: u64 = 4;
-/// A step of a removal frees what producers append in this fraction of a second,
-const REMOVAL_STEPS_PER_SECOND: u64 = 100;
-/// but at least this much, because a smaller step takes nearly as long.
-const REMOVAL_STEP_BYTES_MIN: u64 = 256 << 10;
 
 /// Throttles background work on one disk while it slows down commits of the journal. The module's
 /// documentation describes how.
@@ -166,16 +162,6 @@ impl DiskBudget {
         self.pause_after(bytes, work_time, now)
     }
 
-    /// How many bytes of a file one step of its removal may free. A commit that meets a step waits
-    /// for all of it, so steps are as small as they can be and still keep up with the producers. An
-    /// idle disk sets no limit.
-    pub(crate) fn removal_step_bytes(&self, now: Duration) -> u64 {
-        if !self.is_busy(now) {
-            return u64::MAX;
-        }
-        (self.append_rate(now) / REMOVAL_STEPS_PER_SECOND).max(REMOVAL_STEP_BYTES_MIN)
-    }
-
     /// The longest pause after a step of background work, which handled `bytes` in `work_time`,
     /// with which that work still runs at twice the rate of the producers and so catches up. Zero
     /// on an idle disk, or if throttling is off. Use it in place of [`DiskBudget::pause_after`] for
@@ -294,17 +280,6 @@ mod tests {
         budget.record_background_append(199_000_000, NOW);
         let pause = budget.pause_after_write(1_000_000, NOW);
         assert!(pause > Duration::from_millis(30), "{pause:?}");
-    }
-
-    #[test]
-    fn the_steps_of_a_removal_follow_the_rate_of_the_appends() {
-        let step_bytes = |bytes_per_commit| {
-            let budget = limited(10);
-            commit(&budget, u64::MAX, bytes_per_commit);
-            budget.removal_step_bytes(NOW)
-        };
-        assert_eq!([1_000, 200_000].map(step_bytes), [256 << 10, 2_000_000]);
-        assert_eq!(limited(10).removal_step_bytes(NOW), u64::MAX);
     }
 
     #[test]

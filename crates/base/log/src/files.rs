@@ -10,9 +10,10 @@ use env::{Disk, Env, File};
 use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 
-/// The most that [`shrink_while`] truncates in one step. Tests use a small value because their
-/// files are small.
-const SHRINK_STEP_BYTES_MAX: u64 = if cfg!(test) { 50 } else { 4 << 20 };
+/// [`shrink_while`] cuts only at multiples of this, which is the largest folio of the page cache. A
+/// cut inside a folio zeroes the rest of it, also in a socket to which `sendfile` has given it.
+/// Tests use a small value because their files are small.
+const SHRINK_STEP_BYTES: u64 = if cfg!(test) { 50 } else { 2 << 20 };
 
 /// Creates or overwrites a whole file in place, and returns it. This is not atomic, and the caller
 /// syncs the file.
@@ -95,20 +96,18 @@ pub(crate) fn shrink_while(
     let mut len = file.len().unwrap_or(0);
     loop {
         let started_at = env.clock.monotonic();
-        let step_bytes = budget.removal_step_bytes(started_at);
-        let step_bytes = step_bytes.min(SHRINK_STEP_BYTES_MAX);
-        if len <= step_bytes || !should_continue() {
+        if len <= SHRINK_STEP_BYTES || !should_continue() {
             return;
         }
 
-        len -= step_bytes;
+        len = len.next_multiple_of(SHRINK_STEP_BYTES) - SHRINK_STEP_BYTES;
         if file.set_len(len).is_err() {
             return;
         }
 
         let now = env.clock.monotonic();
         let work_time = now.saturating_sub(started_at);
-        env::thread::pause(work_time.min(budget.longest_pause(step_bytes, work_time, now)));
+        env::thread::pause(work_time.min(budget.longest_pause(SHRINK_STEP_BYTES, work_time, now)));
     }
 }
 
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_shrink_in_steps_and_missing_ones_are_ignored() {
+    fn files_shrink_in_aligned_steps_and_missing_ones_are_ignored() {
         let sim = Sim::new(1);
         let env = sim.env();
         let disk: &dyn Disk = &*sim.disk;
@@ -139,7 +138,7 @@ mod tests {
 
         let before = sim.disk.change_count();
         shrink(path);
-        assert_eq!(disk.read(path, 1000).unwrap(), [7; 20]);
+        assert_eq!(disk.read(path, 1000).unwrap(), [7; 50]);
         assert_eq!(sim.disk.change_count() - before, 2);
 
         shrink(path);

@@ -157,7 +157,7 @@ fn a_close_stops_the_removal_at_its_next_step() {
         }
         dir.may_remove_files()
     });
-    assert_eq!((asked.get(), file.len().unwrap()), (2, 113));
+    assert_eq!((asked.get(), file.len().unwrap()), (2, 150));
 }
 
 #[test]
