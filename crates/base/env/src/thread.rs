@@ -183,6 +183,11 @@ impl LongLock {
         }
         self.0.lock()
     }
+
+    /// Takes the lock if it is free.
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, ()>> {
+        self.0.try_lock()
+    }
 }
 
 /// Waits for a future inside [`crate::blocking`].

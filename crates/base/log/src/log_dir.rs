@@ -99,6 +99,8 @@ pub struct LogDir {
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
     resume_points: ResumePointFile,
+    /// The last checkpoint has met a log whose index files wait for [`LogDir::fill_index_gaps`].
+    has_index_gaps: AtomicBool,
     /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before
     /// it, and is held while the file is written.
     watermarks: Mutex<HighWatermarks>,

@@ -58,6 +58,10 @@ impl Log {
     /// ends at or before `target`. Fails if `target` is before the log start. Damaged records that
     /// are in the way are quarantined and skipped.
     pub fn truncate_to(&self, target: Offset) -> Result<(), LogError> {
+        if target < self.log_end() {
+            // The truncation needs the whole index, and would read the gap under its locks.
+            self.fill_index_gap();
+        }
         loop {
             let damage_before = self.damaged_ranges();
             let result = self.try_truncate(target);

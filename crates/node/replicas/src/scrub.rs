@@ -123,8 +123,9 @@ fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index:
 }
 
 /// One step of the search for damaged records in a log directory. Examines the segments in which a
-/// read has failed. Then verifies the next partitions of the periodic pass over all logs, if one is
-/// due. Returns how long to wait before the next step.
+/// read has failed, and reads the batches that recovery has skipped. Then verifies the next
+/// partitions of the periodic pass over all logs, if one is due. Returns how long to wait before
+/// the next step.
 fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
@@ -135,6 +136,7 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
         config.log_scrub_bytes_per_second,
     );
     examine_suspects(state, replicas, dir);
+    dir.fill_index_gaps(&throttle);
 
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
         return POLL_INTERVAL;

@@ -52,6 +52,18 @@ pub(crate) struct PreparedSync {
     resume_point: Option<Box<ResumePoint>>,
 }
 
+/// The state of the active segment's index files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IndexFiles {
+    /// Too little was appended since they were written.
+    Recent,
+    /// The next checkpoint writes them.
+    Due,
+    /// They are due, but the index lacks skipped batches. A checkpoint does not read those, because
+    /// acknowledgements may wait for it.
+    AwaitingGap,
+}
+
 impl PreparedSync {
     /// Whether there is nothing to sync.
     pub fn is_empty(&self) -> bool {
@@ -273,7 +285,7 @@ impl Log {
     pub(crate) fn schedule_index_if_grown(&self) -> Result<Option<Offset>, LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
-        if !self.has_outgrown_index_files(&writer) {
+        if self.index_files_state(&writer) != IndexFiles::Due {
             return Ok(None);
         }
         let log_end = self.log_end();
@@ -282,23 +294,29 @@ impl Log {
         Ok(writer.extra_snapshot_offset.replace(log_end))
     }
 
-    fn has_outgrown_index_files(&self, writer: &LogWriter) -> bool {
+    fn index_files_state(&self, writer: &LogWriter) -> IndexFiles {
         let size = writer.active_segment.end().size;
         let growth = size.saturating_sub(writer.indexed_position);
-        growth > 0 && growth >= self.config.load().checkpoint_index_bytes
+        if growth == 0 || growth < self.config.load().checkpoint_index_bytes {
+            IndexFiles::Recent
+        } else if writer.active_segment.has_index_gap() {
+            IndexFiles::AwaitingGap
+        } else {
+            IndexFiles::Due
+        }
     }
 
     /// Whether a checkpoint has to write index files, even if all records are synced.
-    pub(crate) fn needs_index_files(&self) -> bool {
-        self.has_outgrown_index_files(&self.writer.lock())
+    pub(crate) fn index_files(&self) -> IndexFiles {
+        self.index_files_state(&self.writer.lock())
     }
 
-    /// Indexes the batches of the active segment that the opening has skipped. The sync that writes
-    /// the index files would do so too, but acknowledgements may wait for it.
+    /// Indexes the batches of the active segment that the opening has skipped, without holding a
+    /// lock of the log.
     pub(crate) fn fill_index_gap(&self) {
         let segment = self.writer.lock().active_segment.clone();
         let disk = &*self.env.disk;
-        // If this fails, that sync tries again.
+        // If this fails, whoever needs the index tries again, and gets the error.
         let _ = segment.with_index(disk, &self.segment_cache, segment.base_offset, |_| ());
     }
 
@@ -626,8 +644,11 @@ impl Log {
             .end()
             .size
             .saturating_sub(writer.indexed_position);
+        // The next open skips the same batches again.
+        let is_short = unindexed < self.config.load().close_index_bytes
+            || writer.active_segment.has_index_gap();
         // A scan cannot recover everything from a damaged segment.
-        unindexed < self.config.load().close_index_bytes && self.quarantine.load().is_none()
+        is_short && self.quarantine.load().is_none()
     }
 
     /// The state that lets a cleanly closed log be opened without recovery, and be checked for

@@ -19,6 +19,7 @@ use super::{EVICTION_BATCH_MIN, EVICTION_DIVISOR, JournalEntries, LogDir, LogTab
 use crate::catalogue::TopicIdPartition;
 use crate::error::LogError;
 use crate::log::Log;
+use crate::log::durability::IndexFiles;
 use crate::log::durability::{PreparedSync, SyncMethod};
 use crate::timeline::run_traced;
 
@@ -59,10 +60,13 @@ impl LogDir {
         let is_journal_replayed = self.retry_replay()?;
         self.sync_replayed_segments()?;
         let mut unsynced_logs = self.open_logs();
-        unsynced_logs.retain(|log| log.is_unsynced() || log.needs_index_files());
-        for log in unsynced_logs.iter().filter(|log| log.needs_index_files()) {
-            log.fill_index_gap();
-        }
+        unsynced_logs.retain(|log| {
+            let index_files = log.index_files();
+            if index_files == IndexFiles::AwaitingGap {
+                self.has_index_gaps.store(true, Ordering::Relaxed);
+            }
+            log.is_unsynced() || index_files == IndexFiles::Due
+        });
 
         if (INDIVIDUAL_SYNCS_MAX + 1..=WRITE_BACK_LOGS_MAX).contains(&unsynced_logs.len()) {
             // Sync the large logs one by one first. If the disk got all of the data at once,

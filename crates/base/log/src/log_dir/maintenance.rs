@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use env::disk::DiskSpace;
 
@@ -14,6 +15,7 @@ use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::journal::JournalUsage;
 use crate::log::damage::ScrubError;
+use crate::log::durability::IndexFiles;
 use crate::resume::file::NewPoints;
 use crate::throttle::IoThrottle;
 
@@ -112,6 +114,23 @@ impl LogDir {
     /// Writes one step of zeros ahead of the next entries.
     pub(crate) fn zero_fill_journal(&self) -> Result<(), LogError> {
         self.journal.zero_fill_ahead()
+    }
+
+    /// Indexes the batches that the opening of a log has skipped, in the logs whose index files the
+    /// last checkpoint could not write for that reason.
+    pub fn fill_index_gaps(&self, throttle: &dyn IoThrottle) {
+        if !self.has_index_gaps.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        for log in self.open_logs() {
+            if log.index_files() == IndexFiles::AwaitingGap {
+                log.fill_index_gap();
+                let gap_bytes = log.config().checkpoint_index_bytes;
+                if !throttle.continue_after(gap_bytes.into()) {
+                    return;
+                }
+            }
+        }
     }
 
     /// Verifies the segments in which reads found damage, if their logs are open, and quarantines

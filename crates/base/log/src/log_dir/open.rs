@@ -164,6 +164,7 @@ impl LogDir {
             unwritten: Mutex::new(UnwrittenPartitions::new(replay_report.unwritten)),
             catalogue_checksum: Mutex::new(stored_checksum),
             catalogue_len: AtomicUsize::new(0),
+            has_index_gaps: AtomicBool::new(false),
             resume_points: ResumePointFile::read(&env.disk, path),
             watermarks: Mutex::new(HighWatermarks::read(disk, path)),
             watermarks_write_lock: Mutex::default(),

@@ -28,7 +28,7 @@ use crate::catalogue::TopicIdPartition;
 use crate::files;
 use crate::names::RESUME_POINTS;
 
-/// The first byte of a record's body. Records of other versions are ignored.
+/// The first byte of a record's body. The file ends before a record of another version.
 const VERSION: u8 = 1;
 
 /// A larger file is ignored. This is enough for a million partitions.
@@ -84,12 +84,12 @@ impl ResumePointFile {
         ResumePoint::decode(Record::parse(records.newest.get(&key)?)?.point)
     }
 
-    /// Appends points to the file.
+    /// Appends points to the file. While another thread writes it, they stay only in memory,
+    /// because the opening of a log can wait for this call.
     pub fn save(&self, points: NewPoints) {
         if points.is_empty() {
             return;
         }
-        let _writer = self.writer.lock();
 
         let mut bytes = Vec::new();
         for (key, point) in points {
@@ -98,6 +98,9 @@ impl ResumePointFile {
             self.records.lock().newest.insert(key, record.into());
         }
 
+        let Some(_writer) = self.writer.try_lock() else {
+            return;
+        };
         let position = self.records.lock().file_len;
         let written = self
             .disk

@@ -200,6 +200,26 @@ fn a_checkpoint_writes_the_index_files_of_a_synced_log() {
 }
 
 #[test]
+fn a_checkpoint_leaves_skipped_batches_to_the_background() {
+    let bench = restart(filled(40));
+    bench.log.set_config(Arc::new(LogConfig {
+        checkpoint_index_bytes: 100_000,
+        close_index_bytes: 100_000,
+        ..config()
+    }));
+    let path = bench.log.segments.load()[0].path_with_extension(names::INDEX);
+    let has_index_files = || bench.sim.env().disk.exists(&path);
+
+    bench.dir.checkpoint().unwrap();
+    assert!(pages_read(&bench) <= 12);
+    assert!(!has_index_files());
+
+    bench.dir.fill_index_gaps(&crate::Unthrottled);
+    bench.dir.checkpoint().unwrap();
+    assert!(has_index_files());
+}
+
+#[test]
 fn a_checkpoint_drops_outdated_points_from_the_file() {
     let bench = Bench::new(config());
     for end in 1..30 {

@@ -2,7 +2,7 @@
 //! missing from the segment's indexes.
 //!
 //! A look-up after the gap does not need them, so appends and consumers at the tail never read the
-//! gap. The first other look-up fills it, and so does whoever writes the index files.
+//! gap. The first other look-up fills it. Background work does so before index files are written.
 
 use std::sync::Arc;
 
@@ -47,8 +47,14 @@ impl Segment {
         state.last_batch = Some(last_batch);
     }
 
+    /// Whether the segment is active, and its indexes lack skipped batches.
+    pub fn has_index_gap(&self) -> bool {
+        matches!(&self.state.read().index, IndexLocation::Active(index) if index.gap.is_some())
+    }
+
     /// Fills the gap in the indexes of an active segment, if they have one. Appends continue.
     pub(super) fn fill_index_gap(&self, file: &dyn File) -> Result<(), LogError> {
+        let _filling = self.gap_lock.lock();
         let start = match &self.state.read().index {
             IndexLocation::Active(index) => index.before_gap(),
             IndexLocation::Sealed(_) => None,
