@@ -94,6 +94,9 @@ pub struct LogConfig {
     pub uses_journal: bool,
     /// Whether the log has an index of keys, and which headers count as keys too.
     pub key_index: Option<IndexedHeaders>,
+    /// The byte between the levels of a key. If it is set, the index of keys also lists each level,
+    /// which serves filters with wildcards.
+    pub key_level_separator: Option<u8>,
     /// When a relaxed log has this many unsynced records, it is synced before more are
     /// acknowledged.
     pub flush_messages: u64,
@@ -162,6 +165,7 @@ impl Default for LogConfig {
             durability: Durability::Fsync,
             uses_journal: true,
             key_index: None,
+            key_level_separator: None,
             flush_messages: u64::MAX >> 1,
             flush_ms: None,
             producer_id_expiration_ms: 24 * 3_600_000,

@@ -1,9 +1,10 @@
-//! The index of keys: which offsets may have a record with a given key or header value.
+//! The index of keys: which offsets may have a record with a given key, level of a key, or
+//! header value ([`terms`]).
 //!
 //! The index is a list of runs. A run is a sorted file ([`file`]) for a range of whole batches in
 //! one segment. Runs never overlap. [`build`] fills the gaps between them, and a
-//! [`KeyLookup`](crate::KeyLookup) hands the gaps to its caller to scan. So a run that is late,
-//! missing or damaged costs only time.
+//! [`KeyLookup`](crate::KeyLookup) or a [`KeySelection`](crate::KeySelection) hands the gaps to its
+//! caller to scan. So a run that is late, missing or damaged costs only time.
 //!
 //! Truncation, compaction, retention and repair know nothing of the index. A [`Segment`] only ever
 //! grows, and whatever else changes a file makes a new `Segment`. So a run counts while the log has
@@ -19,6 +20,8 @@ mod build;
 pub(crate) mod file;
 pub(crate) mod lookup;
 pub(crate) mod runs;
+pub(crate) mod select;
+pub(crate) mod terms;
 
 use std::cmp::Reverse;
 use std::io;
@@ -33,8 +36,7 @@ use uuid::Uuid;
 
 use self::file::RunTable;
 use self::runs::{IndexRun, IndexRuns, run_ranges_in};
-use crate::compact::hash::{HashSecret, hash};
-use crate::config::IndexedHeaders;
+use self::terms::IndexedTerms;
 use crate::log::Log;
 use crate::log_dir::LogDir;
 use crate::names;
@@ -89,18 +91,14 @@ impl Log {
             })
     }
 
-    fn hash_search_term(&self, term: &[u8]) -> u32 {
-        let (bits, _) = hash(HashSecret::from_bytes(self.topic_id.into_bytes()), term);
-        u32::try_from(bits >> 32).unwrap_or_default()
-    }
-
-    /// Computes the checksum that ties a run to its topic, to the indexed headers and to the header
+    /// Computes the checksum that ties a run to its topic, to the indexed terms and to the header
     /// of its last batch. Batches with the same offset and leader epoch have the same history.
-    fn fingerprint(&self, headers: IndexedHeaders, last_header: &[u8; HEADER_LEN]) -> u32 {
+    fn fingerprint(&self, terms: IndexedTerms, last_header: &[u8; HEADER_LEN]) -> u32 {
         crc::crc32c_parts(&[
             self.topic_id.as_bytes(),
             last_header,
-            headers.join("\n").as_bytes(),
+            terms.headers.join("\n").as_bytes(),
+            terms.level_separator.as_slice(),
         ])
     }
 
@@ -120,8 +118,9 @@ impl Log {
 
     /// Returns the valid runs of the key index (sorted files that each cover a range of offsets) in
     /// offset order, and the segments that they were checked against. First checks the runs that
-    /// are new or whose segment was replaced, and queues invalid ones for removal.
-    fn validate_runs(&self, headers: IndexedHeaders) -> (Vec<IndexRun>, Arc<Vec<Arc<Segment>>>) {
+    /// are new, have other terms, or whose segment was replaced, and queues invalid ones for
+    /// removal.
+    fn validate_runs(&self, terms: IndexedTerms) -> (Vec<IndexRun>, Arc<Vec<Arc<Segment>>>) {
         let mut runs = self.key_index.runs.lock();
         let IndexRuns {
             unchecked,
@@ -131,7 +130,8 @@ impl Log {
         let segments = self.segments.load_full();
         let is_stale = |run: &mut IndexRun| {
             let segment = segment_for_offset(&segments, run.header.offsets.start);
-            segment.is_none_or(|segment| Arc::as_ptr(segment) != run.segment.as_ptr())
+            run.terms != terms
+                || segment.is_none_or(|segment| Arc::as_ptr(segment) != run.segment.as_ptr())
         };
         unchecked.extend(
             checked
@@ -148,7 +148,7 @@ impl Log {
                 .get(insert_index)
                 .is_none_or(|run| offsets.end <= run.header.offsets.start);
             let run = if has_no_overlap {
-                self.check_run(headers, &segments, &offsets)
+                self.check_run(terms, &segments, &offsets)
             } else {
                 None
             };
@@ -165,7 +165,7 @@ impl Log {
     /// header.
     fn check_run(
         &self,
-        headers: IndexedHeaders,
+        terms: IndexedTerms,
         segments: &[Arc<Segment>],
         offsets: &Range<Offset>,
     ) -> Option<IndexRun> {
@@ -183,11 +183,12 @@ impl Log {
 
         let matches_log = run_header.last_batch_position < segment_end.size
             && offsets.end <= segment_end.next_offset
-            && self.fingerprint(headers, &last_batch_header) == run_header.fingerprint
+            && self.fingerprint(terms, &last_batch_header) == run_header.fingerprint
             && BatchHeader::parse(&last_batch_header)
                 .is_ok_and(|batch| batch.next_offset() == offsets.end);
         matches_log.then(|| IndexRun {
             header: run_header,
+            terms,
             segment: Arc::downgrade(segment),
         })
     }

@@ -79,6 +79,8 @@ pub use journal::group::JournalCommit;
 #[cfg(feature = "test-support")]
 pub use journal::ring::{ZeroFillOutcome, ZeroFillRange};
 pub use keys::lookup::{Direction, KeyLookup};
+pub use keys::select::{Candidates, KeySelection, MemoryRun};
+pub use keys::terms::KeyTerm;
 pub use log::damage::{ScrubError, ScrubReport};
 pub use log::repair::{RangeRepair, RepairOutcome};
 pub use log::{DurableListener, Log};

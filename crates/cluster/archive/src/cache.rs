@@ -245,15 +245,12 @@ impl RemoteLogCache {
         Err(CacheMiss::Pending(Download(download)))
     }
 
-    /// Marks a cached object as read to its end, so that it can be evicted. `manifest` is the key
-    /// of its partition's manifest.
-    pub fn mark_read_to_end(&self, manifest: &str, object: &RemoteObject) {
+    /// Marks the cached object that ends at `object_end` as read to its end, so that it can be
+    /// evicted. `manifest` is the key of its partition's manifest.
+    pub fn mark_read_to_end(&self, manifest: &str, object_end: Offset) {
         let Some(inner) = &self.0 else { return };
         let mut state = inner.state.lock();
-        let key: CacheKey = (
-            RemotePartition::prefix_of(manifest).into(),
-            object.offsets.end,
-        );
+        let key: CacheKey = (RemotePartition::prefix_of(manifest).into(), object_end);
         if let Some(slot) = state.slots.get_mut(&key) {
             slot.is_read_to_end = true;
         }
@@ -298,7 +295,7 @@ impl RemoteLogCache {
                 Err(CacheMiss::Pending(download)) => download.wait().await,
                 Err(CacheMiss::Failed(error)) => return Err(error),
                 Ok(object) => {
-                    self.mark_read_to_end(manifest, &object);
+                    self.mark_read_to_end(manifest, object.offsets.end);
                     let end = object.offsets.end;
                     let search =
                         env::blocking(move || object.offset_for_timestamp(from, timestamp));

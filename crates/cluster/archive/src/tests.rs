@@ -236,7 +236,7 @@ async fn a_reader_downloads_each_object_once_in_a_small_cache() {
         let object = bench.read(&cache, offset).await.unwrap();
         assert!(object.offsets.contains(&Offset(offset)));
         if offset % 10 == 5 {
-            cache.mark_read_to_end(&bench.name, &object);
+            cache.mark_read_to_end(&bench.name, object.offsets.end);
         }
     }
 

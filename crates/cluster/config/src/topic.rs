@@ -79,6 +79,12 @@ pub fn default_min_in_sync(replicas: usize) -> i32 {
 }
 
 impl TopicConfig {
+    /// Turns on the key index, with a term for each level of a key.
+    pub fn index_key_levels(&mut self, separator: u8) {
+        self.log.key_index = Some(INDEXED_HEADERS);
+        self.log.key_level_separator = Some(separator);
+    }
+
     /// `min.insync.replicas` for this number of replicas.
     #[must_use]
     pub fn min_in_sync(&self, replicas: usize) -> usize {

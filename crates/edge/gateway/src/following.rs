@@ -10,7 +10,7 @@ use crate::error::{Kind, Result, unavailable};
 use crate::limits::{CALL_TIME_MAX, NODE_TIMEOUT};
 use crate::peers::retry_while_unavailable;
 use crate::remote::InternalClient;
-use crate::request::{Position, Read};
+use crate::request::{Position, Read, ReadSelection};
 use crate::stored::{PartitionId, Response, StoredRecord, read_within_budget};
 
 /// The offset at which a leader epoch ended. The log may have been truncated there.
@@ -92,10 +92,32 @@ impl InternalClient {
                 partition,
                 from,
                 wait: max_wait,
+                selection: None,
             },
             max_wait + NODE_TIMEOUT,
         )
         .await
+    }
+
+    /// Like [`InternalClient::read`], but the leader returns only the records of `selection`, and
+    /// finds them through the key index. The response's `offset` says how far it has looked, so it
+    /// can advance without any record.
+    #[env::boxed]
+    pub async fn read_filtered(
+        &self,
+        partition: PartitionId,
+        from: i64,
+        selection: ReadSelection,
+        max_wait: Duration,
+    ) -> Result<Response> {
+        let request = Read {
+            partition,
+            from,
+            wait: max_wait,
+            selection: Some(selection),
+        };
+        self.call_leader(partition, &request, max_wait + NODE_TIMEOUT)
+            .await
     }
 
     /// The partition's current leader epoch, which goes with any offset that is looked up now.
@@ -193,6 +215,7 @@ impl InternalClient {
                     partition,
                     from,
                     wait: max_wait,
+                    selection: None,
                 },
                 deadlines,
                 self.router.link().epoch(),

@@ -61,7 +61,7 @@ pub use relays::ResponsePools;
 pub use remote::{AbortOnDrop, InternalClient};
 pub use request::{
     ConditionalAppend, Disposition, KeySeekTarget, LeaseSource, LiteTopics, Position, Pull,
-    PullResult,
+    PullResult, ReadSelection,
 };
 pub use router::{RequestDeadlines, Router, Rpc};
 pub use stored::Delivery;

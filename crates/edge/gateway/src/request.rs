@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::TopicId;
+use broker::key_filters::KeyFilters;
 use broker::queues::{AcknowledgeType, LeaseExtension, LeaseUpdate};
 use bytes::Bytes;
 use link::Effect;
@@ -153,6 +154,17 @@ pub(crate) struct Read {
     pub partition: PartitionId,
     pub from: i64,
     pub wait: Duration,
+    /// Without it, the reply has all records.
+    pub selection: Option<ReadSelection>,
+}
+
+/// The records that a filtered read returns.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadSelection {
+    /// Their keys.
+    pub filters: KeyFilters,
+    /// The read need not look at the offsets from this one on.
+    pub end: i64,
 }
 
 link::request!(Read, "gateway.read", Read, Data => Result<Response>);

@@ -70,8 +70,8 @@ pub use replicas::{
     TopicTable,
 };
 pub use replicas::{
-    append, budget, counting, endpoint_address, entries, error, limits, offsets, pauses, read,
-    refusals, schema_gate, search, sources, stored,
+    append, budget, counting, endpoint_address, entries, error, filtered, key_filters, limits,
+    offsets, pauses, read, refusals, schema_gate, search, sources, stored,
 };
 pub use replication::{
     AppendedBatches, ClientTraffic, FollowerBatches, FollowerFetchError, FollowerResponse,

@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use log::LogConfig;
 use metadata::{ConfigResource, Delta, Image, PartitionImage, TopicId, TopicImage};
+use names::TopicSyntax;
 use replication::{Partition, PartitionId, Peer};
 
+use crate::key_filters::KeySyntax;
 use crate::moves::LogDirMoves;
 use crate::node::Node;
 use crate::observer::Observer;
@@ -298,6 +300,10 @@ impl MetadataApplier {
             None => config.topic_defaults.clone(),
         };
         effective.log.offsets_reused_at = image.offsets_reused_ms(name).map(records::Timestamp);
+        // Sessions that return find their messages through the index.
+        if config.mqtt.mapping_rules().any(|rule| *rule.topic == *name) {
+            effective.index_key_levels(KeySyntax::SEPARATOR);
+        }
         effective
     }
 

@@ -24,7 +24,7 @@ use crate::read::{
 use crate::replicas::Replicas;
 
 /// A window takes this much of the log, or one larger batch.
-const WINDOW_READ_BYTES: usize = 64 << 10;
+pub(crate) const WINDOW_READ_BYTES: usize = 64 << 10;
 
 /// A window takes no further batch once it has decompressed this much.
 const WINDOW_DECODED_BYTES_MAX: usize = 1 << 20;
@@ -86,6 +86,16 @@ impl RecordWindow {
     /// the window is full. `buffer` contains the batch, so that uncompressed records can share its
     /// memory.
     pub fn add_batch(&mut self, batch: &Batch<'_>, buffer: &Bytes) -> Result<(), Box<dyn Error>> {
+        self.add_selected(batch, buffer, |_, _| true)
+    }
+
+    /// Like [`RecordWindow::add_batch`], but adds only the records for which `is_selected` is true.
+    fn add_selected(
+        &mut self,
+        batch: &Batch<'_>,
+        buffer: &Bytes,
+        is_selected: impl Fn(Offset, &Record<'_>) -> bool,
+    ) -> Result<(), Box<dyn Error>> {
         // The checksum is verified here, because the client gets single records and never sees it.
         batch.check_crc()?;
         let record_bytes = match batch.uncompressed_records(SECTION_BYTES_MAX)? {
@@ -104,7 +114,7 @@ impl RecordWindow {
                 return Ok(());
             }
 
-            if offset >= self.offsets.end {
+            if offset >= self.offsets.end && is_selected(offset, &record) {
                 let timestamp = record.timestamp(&batch.header);
                 let bytes = record_bytes.slice(position..end);
                 self.entries.push(Entry {
@@ -162,18 +172,35 @@ impl Replicas {
         isolation: Isolation,
         download_timeout: Duration,
     ) -> Result<RecordWindow, PartitionReadError> {
-        let result = match read_window(&self.downloads, partition, from, isolation, DiskWait::Never)
-        {
+        let read = WindowRead {
+            from,
+            bytes_max: WINDOW_READ_BYTES,
+            isolation,
+            wait: DiskWait::Never,
+        };
+        let result = match read.run(&self.downloads, partition, |_, _| true) {
             Err(PartitionReadError::NotInMemory) => {
                 let downloads = self.downloads.clone();
                 let partition = partition.clone();
                 read_with_download(&self.cold_reads, download_timeout, move || {
-                    read_window(&downloads, &partition, from, isolation, DiskWait::Allowed)
+                    let wait = DiskWait::Allowed;
+                    WindowRead { wait, ..read }.run(&downloads, &partition, |_, _| true)
                 })
                 .await
             }
             other => other,
         };
+        self.skip_if_lost(partition, from, result).await
+    }
+
+    /// Replaces the `result` of a read at `from` by a gap, if it has met damaged records that no
+    /// replica can repair.
+    pub(crate) async fn skip_if_lost(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        result: Result<RecordWindow, PartitionReadError>,
+    ) -> Result<RecordWindow, PartitionReadError> {
         match result {
             Err(error @ PartitionReadError::Damaged(_)) => {
                 Box::pin(self.skip_lost_records(partition, from))
@@ -229,85 +256,104 @@ impl Replicas {
     }
 }
 
-/// Reads and decodes some records from `from` on, without transaction markers and aborted records.
-/// Offsets below the log start count as a gap. With `Wait::Never`, fails with `NotInMemory` rather
-/// than read the disk or decompress.
-fn read_window(
-    downloads: &RemoteLogCache,
-    partition: &Arc<Partition>,
-    from: Offset,
-    isolation: Isolation,
-    wait: DiskWait,
-) -> Result<RecordWindow, PartitionReadError> {
-    let mut fetched = match read_for_consumer(
-        downloads,
-        partition,
-        from,
-        WINDOW_READ_BYTES,
-        FirstBatch::AnySize,
-        wait,
-        isolation,
-    ) {
-        Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
-            return Ok(RecordWindow {
-                offsets: from..start,
-                ..RecordWindow::default()
-            });
-        }
-        other => other?,
-    };
+/// One read of a window.
+#[derive(Clone, Copy)]
+pub(crate) struct WindowRead {
+    pub from: Offset,
+    /// The first batch is read even if it is larger.
+    pub bytes_max: usize,
+    pub isolation: Isolation,
+    pub wait: DiskWait,
+}
 
-    // `is_aborted` does a binary search.
-    fetched
-        .aborted
-        .sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
-    let mut window = RecordWindow::empty_at(from);
-    let Some(region) = fetched.slice.regions.first() else {
-        return Ok(RecordWindow {
-            offsets: from..fetched.slice.next_offset.max(from),
-            ..window
-        });
-    };
-
-    let batch_bytes = load_region(region, wait)?;
-    for batch in batches(&batch_bytes) {
-        let result = match batch {
-            _ if window.retained_bytes >= WINDOW_DECODED_BYTES_MAX
-                || window.entries.len() >= WINDOW_ENTRIES_MAX =>
-            {
-                break;
+impl WindowRead {
+    /// Reads and decodes some records, without transaction markers and aborted records, and keeps
+    /// those for which `is_selected` is true. Offsets below the log start count as a gap. With
+    /// [`DiskWait::Never`], fails with `NotInMemory` rather than read the disk or decompress.
+    pub(crate) fn run(
+        self,
+        downloads: &RemoteLogCache,
+        partition: &Arc<Partition>,
+        is_selected: impl Fn(Offset, &Record<'_>) -> bool,
+    ) -> Result<RecordWindow, PartitionReadError> {
+        let WindowRead {
+            from,
+            bytes_max,
+            isolation,
+            wait,
+        } = self;
+        let mut fetched = match read_for_consumer(
+            downloads,
+            partition,
+            from,
+            bytes_max,
+            FirstBatch::AnySize,
+            wait,
+            isolation,
+        ) {
+            Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
+                return Ok(RecordWindow {
+                    offsets: from..start,
+                    ..RecordWindow::default()
+                });
             }
-            Err(error) => Err(error.into()),
-            Ok(batch) if batch.header.next_offset() > fetched.slice.next_offset => {
-                Err("its offset is wrong".into())
-            }
-            Ok(batch)
-                if batch.header.attributes.is_control()
-                    || is_aborted(&batch.header, &fetched.aborted) =>
-            {
-                let skipped = batch
-                    .check_crc()
-                    .map(|()| window.offsets.end = batch.header.next_offset());
-                skipped.map_err(Into::into)
-            }
-            // Decompression takes too long for a thread that serves connections.
-            Ok(batch) if batch.header.codec() != Codec::None && matches!(wait, DiskWait::Never) => {
-                return Err(PartitionReadError::NotInMemory);
-            }
-            Ok(batch) => window.add_batch(&batch, &batch_bytes),
+            other => other?,
         };
-        match result {
-            Ok(()) => {}
-            // The next read reports damage after these records.
-            Err(_) if !window.offsets.is_empty() => break,
-            Err(error) => {
-                return Err(PartitionReadError::Damaged(format!(
-                    "the batch at offset {from}: {error}"
-                )));
+
+        // `is_aborted` does a binary search.
+        fetched
+            .aborted
+            .sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
+        let mut window = RecordWindow::empty_at(from);
+        let Some(region) = fetched.slice.regions.first() else {
+            return Ok(RecordWindow {
+                offsets: from..fetched.slice.next_offset.max(from),
+                ..window
+            });
+        };
+
+        let batch_bytes = load_region(region, wait)?;
+        for batch in batches(&batch_bytes) {
+            let result = match batch {
+                _ if window.retained_bytes >= WINDOW_DECODED_BYTES_MAX
+                    || window.entries.len() >= WINDOW_ENTRIES_MAX =>
+                {
+                    break;
+                }
+                Err(error) => Err(error.into()),
+                Ok(batch) if batch.header.next_offset() > fetched.slice.next_offset => {
+                    Err("its offset is wrong".into())
+                }
+                Ok(batch)
+                    if batch.header.attributes.is_control()
+                        || is_aborted(&batch.header, &fetched.aborted) =>
+                {
+                    let skipped = batch
+                        .check_crc()
+                        .map(|()| window.offsets.end = batch.header.next_offset());
+                    skipped.map_err(Into::into)
+                }
+                // Decompression takes too long for a thread that serves connections.
+                Ok(batch)
+                    if batch.header.codec() != Codec::None && matches!(wait, DiskWait::Never) =>
+                {
+                    return Err(PartitionReadError::NotInMemory);
+                }
+                Ok(batch) => window.add_selected(&batch, &batch_bytes, &is_selected),
+            };
+            match result {
+                Ok(()) => {}
+                // The next read reports damage after these records.
+                Err(_) if !window.offsets.is_empty() => break,
+                Err(error) => {
+                    return Err(PartitionReadError::Damaged(format!(
+                        "the batch at offset {from}: {error}"
+                    )));
+                }
             }
         }
-    }
 
-    window.retained_bytes = window.retained_bytes.max(batch_bytes.len());
-    Ok(window)
+        window.retained_bytes = window.retained_bytes.max(batch_bytes.len());
+        Ok(window)
+    }
 }

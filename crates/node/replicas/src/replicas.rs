@@ -18,6 +18,7 @@ use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
+use crate::tiers::remote_keys::RemoteKeyIndexes;
 use crate::tiers::state::MarkerState;
 use crate::topic_table::{Topic, TopicRef, TopicTable};
 
@@ -39,6 +40,8 @@ pub struct Replicas {
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
     pub downloads: RemoteLogCache,
+    /// Indexes the keys of downloaded records.
+    pub(crate) remote_keys: Arc<RemoteKeyIndexes>,
     /// Whether this node, and the followers of the tiered partitions that it leads, have found the
     /// cluster's marker object in their bucket.
     pub(crate) bucket_markers: parking_lot::Mutex<BTreeMap<NodeId, MarkerState>>,
@@ -86,6 +89,7 @@ impl Replicas {
             downloads: bucket
                 .map(|bucket| RemoteLogCache::new(&node.env, bucket, config.remote.cache_bytes))
                 .unwrap_or_default(),
+            remote_keys: Arc::new(RemoteKeyIndexes::new(node.env.clock.clone())),
             bucket_markers: parking_lot::Mutex::default(),
             repair_stats: RepairStats::default(),
             deletions_blocked_until: Duration::ZERO.into(),

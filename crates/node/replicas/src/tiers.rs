@@ -19,6 +19,7 @@ mod garbage;
 mod location;
 mod marker;
 pub(crate) mod reads;
+pub(crate) mod remote_keys;
 mod retention;
 pub(crate) mod state;
 mod status;
@@ -151,6 +152,7 @@ impl Tiers {
                 .map(|job| ((job.partition.id().clone(), job.generation), job.state))
                 .collect();
             self.replicas.downloads.evict_expired();
+            self.replicas.remote_keys.evict_expired();
             if !has_more {
                 env::clock::sleep(self.node().config().remote.interval).await;
             }

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use broker::config::MqttMappingRule;
+use broker::key_filters::KeyFilters;
 use bytes::Bytes;
 use gateway::limits::HEADERS_MAX;
 use messages::{
@@ -143,13 +144,48 @@ pub(crate) fn mqtt_topic_of<'a>(mapping: &'a MqttMappingRule, record: &Record<'a
         .filter(|mqtt_topic| {
             names::is_valid_topic(mqtt_topic) && !special::is_system_topic(mqtt_topic)
         })
-        .unwrap_or_else(|| {
-            mapping
-                .prefix
-                .strip_suffix('/')
-                .unwrap_or(&mapping.topic)
-                .into()
-        })
+        .unwrap_or_else(|| fallback_mqtt_topic(mapping).into())
+}
+
+/// The MQTT topic of the records whose keys make no valid name.
+fn fallback_mqtt_topic(mapping: &MqttMappingRule) -> &str {
+    mapping.prefix.strip_suffix('/').unwrap_or(&mapping.topic)
+}
+
+/// Translates topic filters to filters for the keys of a mapping's records. These select at least
+/// the records whose MQTT topics match.
+///
+/// `None` if a reader needs all records: a filter matches those without a usable key, or the
+/// filters are too many.
+pub(crate) fn key_filters_of<'a>(
+    mapping: &MqttMappingRule,
+    filters: impl Iterator<Item = &'a str>,
+) -> Option<KeyFilters> {
+    let mut key_filters = Vec::new();
+    for filter in filters {
+        if names::matches(filter, fallback_mqtt_topic(mapping)) {
+            return None;
+        }
+        key_filters.extend(filter_below_prefix(filter, &mapping.prefix));
+    }
+    KeyFilters::new(key_filters)
+}
+
+/// The levels of `filter` that apply to what follows `prefix` in a name. `None` if it matches no
+/// name with that prefix.
+fn filter_below_prefix<'a>(filter: &'a str, prefix: &str) -> Option<&'a str> {
+    let mut rest = filter;
+    for prefix_level in prefix.split_terminator('/') {
+        if rest == "#" {
+            break;
+        }
+        let (level, below) = rest.split_once('/')?;
+        if level != "+" && level != prefix_level {
+            return None;
+        }
+        rest = below;
+    }
+    Some(rest)
 }
 
 fn is_set(value: &[u8]) -> bool {
@@ -237,6 +273,38 @@ mod tests {
             prefix: prefix.into(),
             topic: "topic".into(),
         }
+    }
+
+    #[test]
+    fn key_filters_select_every_record_that_a_topic_filter_matches() {
+        let filters = [
+            "#", "+", "+/#", "a", "a/", "a/#", "a/+", "+/b", "+/+/c", "a/b/#", "a/b/c", "a/$b",
+            "b/#", "topic/#",
+        ];
+        let keys = ["", "a", "b", "$b", "c", "a/b", "b/c", "a/b/c", "b/#"];
+        for mapping in ["", "a/", "a/b/"].map(rule) {
+            for filter in filters {
+                let key_filters = key_filters_of(&mapping, [filter].into_iter());
+                for key in keys
+                    .map(|key| Some(key.as_bytes()))
+                    .into_iter()
+                    .chain([None])
+                {
+                    let record = Record {
+                        key,
+                        ..Record::default()
+                    };
+                    let is_match = names::matches(filter, &mqtt_topic_of(&mapping, &record));
+                    let is_read = key_filters
+                        .as_ref()
+                        .is_none_or(|filters| filters.matches(key));
+                    assert!(is_read || !is_match, "{mapping:?} {filter} {key:?}");
+                }
+            }
+        }
+
+        let translated = key_filters_of(&rule("a/"), ["+/17/#", "b/#", "a/x"].into_iter());
+        assert_eq!(translated, KeyFilters::new(["17/#", "x"]));
     }
 
     #[test]

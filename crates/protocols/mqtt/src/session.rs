@@ -17,6 +17,7 @@ use std::task::{Context, Poll};
 
 use broker::access::QuotaKind;
 use broker::internal::SESSIONS_TOPIC;
+use broker::key_filters::KeyFilters;
 use env::clock::{Timer, sleep};
 use gateway::limits::RETRY_BACKOFF;
 use gateway::{
@@ -197,6 +198,8 @@ pub(crate) struct PartitionBacklog {
 pub(crate) struct PartitionRead {
     pub partition: PartitionId,
     pub from: i64,
+    /// The read returns only the records with these keys. Without them, it returns all.
+    pub filters: Option<KeyFilters>,
     pub response: AbortOnDrop<Result<Response>>,
 }
 

@@ -13,12 +13,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use env::disk::OpenMode;
-use records::{Batch, HEADER_LEN, Offset};
+use records::{HEADER_LEN, Offset};
 
-use super::file::{KeyEntry, RunHeader, pack_entry};
+use super::file::{KeyEntry, RunHeader};
 use super::runs::{IndexRun, IndexRuns, IndexingProgress};
+use super::terms::{CollectedEntries, IndexedTerms};
 use super::{INDEXED_TAIL_BYTES_MIN, RUN_ENTRIES_MAX, uncovered_ranges};
-use crate::config::IndexedHeaders;
 use crate::error::LogError;
 use crate::files;
 use crate::index::to_relative_offset;
@@ -38,6 +38,7 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 /// A run in memory.
 struct DraftRun {
     header: RunHeader,
+    terms: IndexedTerms,
     entries: Vec<KeyEntry>,
 }
 
@@ -46,21 +47,21 @@ impl Log {
     /// log and at most one older range, or removes the index if the log should have none. Backs off
     /// after a failure. Returns whether another call may find more to do at once.
     pub fn index_keys(&self, throttle: &dyn IoThrottle) -> Result<bool, LogError> {
-        let indexed_headers = self.config.load().key_index;
+        let terms = self.config.load().indexed_terms();
         let had_files = self
             .key_index
             .has_files
-            .fetch_or(indexed_headers.is_some(), Ordering::AcqRel);
-        if (indexed_headers.is_none() && !had_files) || self.ensure_writable().is_err() {
+            .fetch_or(terms.is_some(), Ordering::AcqRel);
+        if (terms.is_none() && !had_files) || self.ensure_writable().is_err() {
             return Ok(false);
         }
 
         let mut progress = self.key_index.progress.lock();
         let log_state = (self.log_end(), Arc::downgrade(&self.segments.load()));
         let now = self.env.clock.monotonic();
-        let outcome = match indexed_headers {
+        let outcome = match terms {
             Some(_) if now < progress.retry_at => Ok(false),
-            Some(indexed_headers) => self.index_next_gap(indexed_headers, &mut progress, throttle),
+            Some(terms) => self.index_next_gap(terms, &mut progress, throttle),
             None => {
                 progress.idle_state = None;
                 let IndexRuns {
@@ -85,10 +86,10 @@ impl Log {
 
         self.key_index
             .has_files
-            .store(indexed_headers.is_some(), Ordering::Release);
+            .store(terms.is_some(), Ordering::Release);
         let has_more_work = matches!(outcome, Ok(true));
         *self.key_index.caught_up_with.lock() =
-            (indexed_headers.is_some() && !has_more_work).then_some(log_state);
+            (terms.is_some() && !has_more_work).then_some(log_state);
         // An error does not matter if the log was closed or deleted meanwhile.
         outcome.or_else(|error| {
             if self.is_closed() {
@@ -113,13 +114,13 @@ impl Log {
     /// more to do at once.
     fn index_next_gap(
         &self,
-        headers: IndexedHeaders,
+        terms: IndexedTerms,
         progress: &mut IndexingProgress,
         throttle: &dyn IoThrottle,
     ) -> Result<bool, LogError> {
         let log_end = self.log_end();
         let damaged_ranges = self.damaged_ranges();
-        let (runs, segments) = self.validate_runs(headers);
+        let (runs, segments) = self.validate_runs(terms);
 
         // A new run may get the file name of an invalid one, so those are removed first.
         self.remove_obsolete_runs()?;
@@ -152,7 +153,7 @@ impl Log {
             {
                 let is_tail = segments_from_end == 0 && gap.end == segment_offsets.end;
                 let bytes_min = if is_tail { INDEXED_TAIL_BYTES_MIN } else { 1 };
-                let draft = self.collect_keys(headers, segment, gap, bytes_min, throttle);
+                let draft = self.collect_keys(terms, segment, gap, bytes_min, throttle);
                 if !self.has_segment(segment) {
                     // Its file may have been cut and written again meanwhile.
                     return Ok(true);
@@ -179,7 +180,7 @@ impl Log {
     /// `bytes_min` from there on, or if `throttle` stops the work.
     fn collect_keys(
         &self,
-        headers: IndexedHeaders,
+        terms: IndexedTerms,
         segment: &Segment,
         gap: &Range<Offset>,
         bytes_min: u32,
@@ -196,25 +197,13 @@ impl Log {
             return Ok(None);
         };
 
-        let offsets = gap.start..gap.start;
-        // An inverted range, which the first record replaces.
-        let timestamps = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
-        let run_header = RunHeader {
-            offsets,
-            timestamps,
-            last_batch_position: 0,
-            fingerprint: 0,
-            entry_count: 0,
-        };
-        let mut draft = DraftRun {
-            header: run_header,
-            entries: Vec::new(),
-        };
+        let mut collected = CollectedEntries::starting_at(gap.start);
+        let mut indexed_end = gap.start;
+        let mut last_batch_position = 0;
         let mut last_batch_header = [0; HEADER_LEN];
         let mut walk = segment.batches(&*file, start_position, segment_end.size);
         let mut unreported_bytes = 0;
-        while draft.header.offsets.end < gap.end && draft.entries.len() < RUN_ENTRIES_MAX {
-            let indexed_end = draft.header.offsets.end;
+        while indexed_end < gap.end && collected.entries.len() < RUN_ENTRIES_MAX {
             let (position, batch) = match walk.next() {
                 Ok(Some((position, batch))) if batch.header.next_offset() <= gap.end => {
                     (position, batch)
@@ -231,10 +220,10 @@ impl Log {
                 break;
             }
 
-            let uncompressed_len = self.add_batch_keys(headers, &batch, &mut draft);
+            let uncompressed_len = self.collect_batch_entries(terms, &batch, &mut collected);
             unreported_bytes += batch.bytes.len().max(uncompressed_len);
-            draft.header.offsets.end = batch.header.next_offset();
-            draft.header.last_batch_position = position;
+            indexed_end = batch.header.next_offset();
+            last_batch_position = position;
             last_batch_header = batch
                 .bytes
                 .first_chunk()
@@ -247,49 +236,18 @@ impl Log {
             }
         }
 
-        draft.header.fingerprint = self.fingerprint(headers, &last_batch_header);
-        Ok(Some(draft).filter(|draft| !draft.header.offsets.is_empty()))
-    }
-
-    /// Adds an entry to `draft`, a file of the key index in the making, for each record key and
-    /// indexed header value in the batch. Returns the uncompressed size of its records. Unreadable
-    /// records and control batches get no entries.
-    fn add_batch_keys(
-        &self,
-        indexed_headers: IndexedHeaders,
-        batch: &Batch<'_>,
-        draft: &mut DraftRun,
-    ) -> usize {
-        let header = &batch.header;
-        let DraftRun {
-            header: run_header,
-            entries,
-        } = draft;
-        let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
-        let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
-            return 0;
+        let header = RunHeader {
+            offsets: gap.start..indexed_end,
+            timestamps: collected.timestamps,
+            last_batch_position,
+            fingerprint: self.fingerprint(terms, &last_batch_header),
+            entry_count: 0,
         };
-
-        for record in batch.records(&section).map_while(Result::ok) {
-            let offset = header.base_offset.plus(record.offset_delta.into());
-            let relative_offset = to_relative_offset(run_header.offsets.start, offset);
-            let timestamp = record.timestamp(header).0;
-            run_header.timestamps = timestamp.min(*run_header.timestamps.start())
-                ..=timestamp.max(*run_header.timestamps.end());
-            let is_indexed = |name: &[u8]| {
-                indexed_headers
-                    .iter()
-                    .any(|indexed| indexed.as_bytes() == name)
-            };
-            let values = record
-                .headers
-                .filter(|(name, _)| is_indexed(name))
-                .filter_map(|(_, value)| value);
-            let terms = record.key.into_iter().chain(values);
-            entries
-                .extend(terms.map(|term| pack_entry(self.hash_search_term(term), relative_offset)));
-        }
-        section.len()
+        Ok((!header.offsets.is_empty()).then_some(DraftRun {
+            header,
+            terms,
+            entries: collected.entries,
+        }))
     }
 
     /// Writes `draft` as a new run (sorted file) of the key index. First merges it with the
@@ -303,8 +261,11 @@ impl Log {
     ) -> Result<(), LogError> {
         let DraftRun {
             mut header,
+            terms,
             mut entries,
         } = draft;
+        entries.sort_unstable();
+
         let headers_newest_first = runs.iter().rev().map(|run| &run.header);
         let draft_start = header.offsets.start;
         for older in headers_newest_first.skip_while(|older| older.offsets.start >= draft_start) {
@@ -340,7 +301,8 @@ impl Log {
                 ..=*new_times.end().max(older_times.end());
         }
 
-        entries.sort_unstable();
+        // The stable sort finds the sorted parts, and only merges them.
+        entries.sort();
         entries.dedup();
         header.entry_count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
 
@@ -373,6 +335,7 @@ impl Log {
             insert_index,
             IndexRun {
                 header,
+                terms,
                 segment: Arc::downgrade(segment),
             },
         );

@@ -17,7 +17,7 @@ const RUN_HEADER_LEN: usize = 4 + 4 + 16 + 16 + 4 + 4 + 4;
 /// The first entry of a block, and the block's checksum.
 const TABLE_ROW_LEN: usize = 8 + 4;
 const ENTRY_LEN: usize = 8;
-const BLOCK_ENTRIES: usize = if cfg!(test) { 4 } else { 1024 };
+pub(super) const BLOCK_ENTRIES: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// More than a full run and the largest batch have together.
 const ENTRIES_MAX: u32 = 1 << 25;

@@ -10,6 +10,7 @@ use env::File;
 use records::Offset;
 
 use super::file::{KeyEntry, RunHeader, RunTable, invalid_data, pack_entry, relative_offset_of};
+use super::terms::KeyTerm;
 use super::{segment_for_offset, uncovered_ranges};
 use crate::index::to_relative_offset;
 use crate::log::Log;
@@ -74,8 +75,8 @@ impl Log {
         timestamps: RangeInclusive<i64>,
         direction: Direction,
     ) -> KeyLookup<'_> {
-        let (runs, segments) = match self.config.load().key_index {
-            Some(headers) => self.validate_runs(headers),
+        let (runs, segments) = match self.config.load().indexed_terms() {
+            Some(terms) => self.validate_runs(terms),
             None => (Vec::new(), self.segments.load_full()),
         };
         let mut ranges = Vec::new();
@@ -107,7 +108,7 @@ impl Log {
             (overlaps_timestamps && !range.is_empty()).then_some((range, Some(run.header)))
         }));
         ranges.sort_by_key(|(range, _)| range.start);
-        let hash = self.hash_search_term(term);
+        let hash = self.hash_term(KeyTerm::Key(term));
         let ranges = ranges.into_iter();
         KeyLookup {
             log: self,

@@ -13,6 +13,7 @@ use records::Offset;
 
 use super::file::RunHeader;
 use super::runs;
+use super::terms::IndexedTerms;
 use crate::names;
 use crate::segment::Segment;
 
@@ -53,6 +54,7 @@ pub(super) struct IndexRuns {
 #[derive(Clone, Debug)]
 pub(super) struct IndexRun {
     pub(super) header: RunHeader,
+    pub(super) terms: IndexedTerms,
     pub(super) segment: Weak<Segment>,
 }
 

@@ -404,3 +404,5 @@ proptest! {
         }
     }
 }
+
+mod selecting;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use broker::entries::RecordWindow;
 use broker::error::PartitionReadError;
-use broker::read::{Isolation, wait_for_records};
+use broker::filtered::FilteredRead;
+use broker::read::{DOWNLOAD_TIMEOUT, Isolation, wait_for_records};
 use broker::{Partition, TopicRef};
 use env::clock::{sleep, timeout};
 use records::Offset;
@@ -11,7 +13,7 @@ use records::Offset;
 use super::RequestHandler;
 use crate::error::Result;
 use crate::limits::METADATA_PROPAGATION_TIME;
-use crate::request::Read;
+use crate::request::{Read, ReadSelection};
 use crate::stored::{FIRST_DELIVERY, PartitionId, Response, StoredRecord};
 
 impl RequestHandler {
@@ -20,6 +22,27 @@ impl RequestHandler {
             .replicas
             .topic(TopicRef::Id(id.topic_id()))?
             .leader_partition(id.number)?)
+    }
+
+    /// Reads the next committed records, or only those of `selection`.
+    async fn read_window(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        selection: Option<&ReadSelection>,
+    ) -> std::result::Result<RecordWindow, PartitionReadError> {
+        let isolation = Isolation::Committed;
+        let Some(selection) = selection else {
+            return self.replicas.read_entries(partition, from, isolation).await;
+        };
+
+        let request = FilteredRead {
+            filters: selection.filters.clone(),
+            offsets: from..Offset(selection.end),
+            isolation,
+            download_timeout: DOWNLOAD_TIMEOUT,
+        };
+        self.replicas.read_filtered(partition, request).await
     }
 
     /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The
@@ -33,6 +56,7 @@ impl RequestHandler {
             partition: id,
             from,
             wait: max_wait,
+            selection,
         }: Read,
     ) -> Result<Response> {
         let from = Offset(from);
@@ -48,11 +72,7 @@ impl RequestHandler {
             }
 
             let high_watermarks = [(partition.clone(), partition.high_watermark())];
-            let fetched = match self
-                .replicas
-                .read_entries(&partition, from, Isolation::Committed)
-                .await
-            {
+            let fetched = match self.read_window(&partition, from, selection.as_ref()).await {
                 Ok(fetched) => fetched,
                 // This node is still the leader after the wait, so the log was truncated.
                 Err(PartitionReadError::OutOfRange { end, .. })

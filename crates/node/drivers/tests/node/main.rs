@@ -1,5 +1,6 @@
 //! The drivers of one node on a simulated machine, through power cuts and without any protocol.
 
+mod filtered;
 mod leases;
 mod transactions;
 
@@ -12,18 +13,35 @@ use broker::{Broker, CreateTopic, Partition, PartitionAppendError, SubmitMode, T
 use env::sim::{CrashLoss, Sim};
 use records::{BatchBuilder, Offset, Timestamp};
 
+/// Names and values of settings.
+type Overrides = &'static [(&'static str, &'static str)];
+
 /// A node with the topic `jobs`, which has one partition.
 struct Site {
     sim: Sim,
     broker: Arc<Broker>,
+    settings: Overrides,
 }
 
 impl Site {
     async fn new() -> Site {
-        let site = Site::start(Sim::new(1)).await;
+        Site::with_settings(&[], &[]).await
+    }
+
+    async fn with_settings(of_node: Overrides, of_topic: Overrides) -> Site {
+        let sim = Sim::new(1);
+        sim.env()
+            .disk
+            .create_dir_all("/bucket".as_ref())
+            .expect("a directory");
+        let site = Site::start(sim, of_node).await;
+        let configs = of_topic
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let topic = CreateTopic {
             name: "jobs".to_owned(),
             partitions: Some(1),
+            configs: configs.collect(),
             ..CreateTopic::default()
         };
         let mut created = site
@@ -35,12 +53,13 @@ impl Site {
         site
     }
 
-    async fn start(sim: Sim) -> Site {
+    async fn start(sim: Sim, overrides: Overrides) -> Site {
         let mut settings = Settings::new();
-        for (key, value) in [
+        let defaults = [
             ("log.dirs", "/data"),
             ("transaction.state.log.num.partitions", "1"),
-        ] {
+        ];
+        for (key, value) in defaults.iter().chain(overrides) {
             settings
                 .set(key, value, Source::Default)
                 .expect("a setting");
@@ -49,14 +68,18 @@ impl Site {
         let broker = Broker::start(sim.env(), config, Vec::new())
             .await
             .expect("the node starts");
-        Site { sim, broker }
+        Site {
+            sim,
+            broker,
+            settings: overrides,
+        }
     }
 
     /// Loses all that is not synced, and starts again.
     async fn cut_power(self) -> Site {
         self.sim.disk.crash(CrashLoss::Everything);
         drop(self.broker);
-        Site::start(self.sim).await
+        Site::start(self.sim, self.settings).await
     }
 
     fn jobs(&self) -> Arc<Partition> {

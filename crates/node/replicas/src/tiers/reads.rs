@@ -28,6 +28,21 @@ pub(crate) fn read_remote(
     bytes_max: usize,
     first_batch: FirstBatch,
 ) -> Result<(LogSlice, Arc<RemoteObject>), PartitionReadError> {
+    let object = get_object(downloads, partition, offsets.start)?;
+    let slice = object.read(offsets, bytes_max, first_batch == FirstBatch::AnySize);
+    if slice.next_offset >= object.offsets.end {
+        mark_read_to_end(downloads, partition, object.offsets.end);
+    }
+    Ok((slice, object))
+}
+
+/// The object in tiered storage that has `offset`. Never waits: if it is not in the cache
+/// `downloads`, starts its download and fails with `Downloading`.
+pub(super) fn get_object(
+    downloads: &RemoteLogCache,
+    partition: &Partition,
+    offset: Offset,
+) -> Result<Arc<RemoteObject>, PartitionReadError> {
     if !partition.is_leader() {
         // A follower may have deleted records before it has heard of their upload.
         return Err(PartitionError::NotLeader.into());
@@ -35,26 +50,32 @@ pub(crate) fn read_remote(
 
     let manifest_name = partition
         .remote_log()
-        .filter(|remote_log| offsets.start.0 < remote_log.end)
+        .filter(|remote_log| offset.0 < remote_log.end)
         .and_then(|remote_log| remote_log.manifest.clone());
     let manifest_name = manifest_name.ok_or_else(|| {
         PartitionReadError::BucketUnavailable(
             "the list of the records in the bucket is being rebuilt".to_owned(),
         )
     })?;
-    let object = downloads
-        .get_or_download(&manifest_name, offsets.start..partition.local_start())
+    downloads
+        .get_or_download(&manifest_name, offset..partition.local_start())
         .map_err(|miss| match miss {
             CacheMiss::Pending(download) => PartitionReadError::Downloading(download),
             CacheMiss::Failed(error) => error.into(),
-        })?;
+        })
+}
 
-    let slice = object.read(offsets, bytes_max, first_batch == FirstBatch::AnySize);
-    if slice.next_offset >= object.offsets.end {
-        // The object is read to its end, so the cache may evict it.
-        downloads.mark_read_to_end(&manifest_name, &object);
+/// Lets the cache `downloads` evict the partition's object that ends at `object_end`.
+pub(super) fn mark_read_to_end(
+    downloads: &RemoteLogCache,
+    partition: &Partition,
+    object_end: Offset,
+) {
+    if let Some(remote_log) = partition.remote_log()
+        && let Some(manifest_name) = &remote_log.manifest
+    {
+        downloads.mark_read_to_end(manifest_name, object_end);
     }
-    Ok((slice, object))
 }
 
 /// Runs `read` on a thread that may wait for the disk. If it fails because it needs a download from

@@ -8,11 +8,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::access::Action;
+use broker::key_filters::KeyFilters;
 use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_BACKOFF;
 use gateway::stored::read_within_budget;
-use gateway::{AbortOnDrop, PartitionId, Response, Result};
+use gateway::{AbortOnDrop, PartitionId, ReadSelection, Response, Result};
 use names::FilterTrie;
 
 use super::{
@@ -93,6 +94,13 @@ fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     .max(cursor)
 }
 
+/// Where a filtered read from `from` may end: after the backlog's last match, if that is still to
+/// come.
+fn search_end(backlog: &Backlog, from: i64) -> i64 {
+    let last_end = backlog.spans.iter().map(|span| span.end).max();
+    last_end.filter(|end| *end > from).unwrap_or(i64::MAX)
+}
+
 /// Counts the offsets from `from` to the end of a read that have no record, as after compaction or
 /// retention.
 ///
@@ -152,12 +160,15 @@ impl Session {
         let PartitionRead {
             partition, from, ..
         } = *running;
+        let filters = running.filters.take();
         self.catch_up.get_or_insert_default().read = None;
 
         if let (Ok(response), Some(mapped)) = (
             outcome,
             mapping::find(self.shard_client().node(), partition),
         ) && !self.agent.fanout.may_be_truncated(partition)
+            // A subscription that began during the read may match records that it has left out.
+            && (filters.is_none() || filters == self.key_filters(&mapped))
         {
             self.count_lost_records(&mapped, from, &response);
             if response.offset < from {
@@ -172,6 +183,20 @@ impl Session {
         Poll::Ready(())
     }
 
+    /// The keys of the records that the session reads in a partition. `None` if it reads all.
+    fn key_filters(&self, mapped: &MappedPartition) -> Option<KeyFilters> {
+        // Only an unfiltered read shows which records compaction has removed.
+        if self.is_compacted(mapped) {
+            return None;
+        }
+        record::key_filters_of(&mapped.mapping, self.filters().map(|(_, filter)| filter))
+    }
+
+    fn is_compacted(&self, mapped: &MappedPartition) -> bool {
+        let config = self.agent.gateway().topic_config(mapped.id.topic_id());
+        config.is_some_and(|config| config.log.cleanup.compact)
+    }
+
     /// Counts the records from `from` on that compaction or retention has removed before this read.
     fn count_lost_records(&self, mapped: &MappedPartition, from: i64, response: &Response) {
         let backlog = self
@@ -179,7 +204,6 @@ impl Session {
             .as_ref()
             .and_then(|catch_up| catch_up.backlog_of(mapped.id));
         let backlog = backlog.map(|backlog| &backlog.indexed);
-        let config = self.agent.gateway().topic_config(mapped.id.topic_id());
 
         // `is_early` says that retention has deleted the records at `from`.
         if response.is_early {
@@ -193,7 +217,7 @@ impl Session {
                 to = response.offset,
                 "records were deleted before an MQTT session read them"
             );
-        } else if config.is_some_and(|config| config.log.cleanup.compact) {
+        } else if self.is_compacted(mapped) {
             Dropped::Compacted.add(count_missing_offsets(backlog, from, response));
         }
     }
@@ -218,6 +242,7 @@ impl Session {
         let from = backlog.map_or(cursor, |backlog| {
             next_candidate_offset(&backlog.indexed, cursor)
         });
+        let end = backlog.map_or(i64::MAX, |backlog| search_end(&backlog.indexed, from));
         let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
 
         match mapped {
@@ -227,6 +252,10 @@ impl Session {
             Some(mapped) => {
                 self.inbox.set_behind_cursor(partition, from);
                 let memory_reservation = self.agent.new_delivery_reservation(&mapped.mapping.topic);
+                let filters = self.key_filters(&mapped);
+                let selection = filters
+                    .clone()
+                    .map(|filters| ReadSelection { filters, end });
                 let response = AbortOnDrop::new(async move {
                     // While the log may be truncated, the result would be dropped and the next read
                     // would begin at once. So pause first.
@@ -238,16 +267,25 @@ impl Session {
                             .shard_client
                             .acquire_catch_up_permit(mapped.id, from)
                             .await;
-                        fanout.shard_client.read(mapped.id, from, FETCH_WAIT).await
+                        let client = &fanout.shard_client;
+                        match selection.clone() {
+                            Some(selection) => {
+                                client
+                                    .read_filtered(mapped.id, from, selection, FETCH_WAIT)
+                                    .await
+                            }
+                            None => client.read(mapped.id, from, FETCH_WAIT).await,
+                        }
                     };
                     let outcome =
                         read_within_budget(memory_reservation, gateway::Response::messages, read)
                             .await;
                     pause_after_failure(outcome).await
                 });
-                catch_up.read = Some(PartitionRead {
+                self.catch_up.get_or_insert_default().read = Some(PartitionRead {
                     partition,
                     from,
+                    filters,
                     response,
                 });
                 return Poll::Ready(());
@@ -255,7 +293,9 @@ impl Session {
             None => self.inbox.remove_cursor(partition),
         }
 
-        catch_up.forget_backlog(partition);
+        self.catch_up
+            .get_or_insert_default()
+            .forget_backlog(partition);
         Poll::Ready(())
     }
 
