@@ -16,9 +16,9 @@ NEEDS = {"python": [], "node": ["node"], "java": ["java"], "go": ["go"], "hivemq
 OWN = ("walser_only.records", "walser_only.neighbours", "walser_only.operating", "walser_only.limits", "walser_only.slow",
        "walser_only.newcomers", "walser_only.floods", "rights.rights", "rights.hidden", "rights.retired", "rights.certificates",
        "framing.websocket", "logins.tokens", "logins.storm", "crashes.leftovers", "crashes.clean_stop", "crashes.kills",
-       "node_red.overlapping_filters")
+       "node_red.overlapping_filters", "growth.returning_devices", "growth.even_turns")
 OWN_IN_CI = ("walser_only.records", "walser_only.neighbours", "walser_only.operating", "walser_only.newcomers", "rights.rights",
-             "rights.retired", "crashes.leftovers")
+             "rights.retired", "crashes.leftovers", "growth.even_turns")
 
 
 @pytest.fixture(scope="module", autouse=True)

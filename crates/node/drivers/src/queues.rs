@@ -6,8 +6,8 @@
 //! consumer asks for it, and closed when nobody needs it. One task for each group stores progress,
 //! runs timers and writes dead letters, so a request that is cancelled leaves nothing half done.
 //!
-//! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's
-//! queues, one queue.
+//! Lock order: an index of keys, the subscriptions, a subscription's filters, a consumer, the table
+//! of groups, a group's queues, one queue.
 
 mod amqp_queues;
 mod common;
@@ -25,6 +25,7 @@ mod leader_queue;
 mod leases;
 mod load;
 mod machine;
+mod match_pass;
 mod offsets;
 mod run;
 mod scan;
@@ -38,8 +39,8 @@ pub use self::consumer::{QueueConsumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{AcquiredBatches, FetchLimits, FetchResults};
 pub use self::leases::{
-    LEASE_RESPONSE_BYTES, LeaseSubscription, LeaseUpdate, LeasedRecord, Leases, PartitionOrder,
-    RecordSelector,
+    LEASE_RESPONSE_BYTES, Leasable, LeaseSubscription, LeaseUpdate, LeasedRecord, Leases,
+    PartitionOrder, RecordSelector,
 };
 pub(crate) use self::stats::CountQueues;
 pub use self::stats::QueueStats;

@@ -25,7 +25,7 @@ pub const STORED_ISOLATION_LEVEL: i8 = 87;
 pub const STORED_ISOLATION_FEATURE_LEVEL: i16 = 2;
 
 /// What a reader may see of transactions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Isolation {
     /// All acknowledged records.
     Uncommitted,

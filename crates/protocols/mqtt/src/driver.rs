@@ -5,12 +5,14 @@
 //! leads.
 
 pub(crate) mod client;
+mod cluster_changes;
 pub(crate) mod exchange;
 pub(crate) mod fanout;
 mod hidden;
 pub(crate) mod inbox;
 pub(crate) mod inspect;
 pub(crate) mod lease;
+mod leasing;
 pub(crate) mod leaving;
 pub(crate) mod mapping;
 mod retained_room;
@@ -20,4 +22,5 @@ pub(crate) mod serving;
 pub(crate) mod session_driver;
 mod shards;
 pub(crate) mod sharing;
+mod turns;
 mod wills;

@@ -62,6 +62,9 @@ pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15); // internal
 pub(crate) const SHARED_SUSPEND_TIME: Duration = Duration::from_secs(60); // internal
 /// How long a lease waits for a message.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2); // internal
+/// How long a node waits for the next message of an idle shared subscription before it asks again. The leader closes a queue
+/// after a minute without a request.
+pub(crate) const SHARED_IDLE_WAIT: Duration = Duration::from_secs(45); // internal
 
 /// Total size of the copies of one message that `amq.topic` routes to AMQP queues. All copies are in memory at once. With QoS 2, they
 /// are also saved with the session.

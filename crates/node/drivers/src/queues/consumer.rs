@@ -235,6 +235,15 @@ impl QueueConsumer {
             .map_or(Ok(None), |slot| self.open_queue(id, slot))
     }
 
+    /// The queues that the consumer has opened.
+    pub(super) fn open_queues(&self) -> Vec<Arc<LeaderQueue>> {
+        let slots = self.slots.lock();
+        slots
+            .values()
+            .filter_map(|slot| slot.queue.clone())
+            .collect()
+    }
+
     /// Makes each open queue check whether its stored state was reset.
     pub(super) fn verify_queues(&self) {
         for queue in self

@@ -5,6 +5,8 @@
 //! open between their requests. Unlike a fetch, a lease looks into each record, for filters and
 //! ordering keys.
 
+mod filtering;
+
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,11 +23,14 @@ use records::Offset;
 use records::delivery::QueueId;
 use tokio::sync::{Notify, Semaphore};
 
+use self::filtering::Filtering;
+pub use self::filtering::Leasable;
 use super::common::{ConsumerStyle, topic_id};
 use super::common::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
 use super::consumer::{QueueConsumer, SettleError, TooManyQueues};
 use super::fetch::isolation_of;
 use super::leader_queue::LeaderQueue;
+use super::match_pass::MatchPasses;
 use super::table::Queues;
 use replicas::entries::{Entry, RecordWindow};
 use replicas::error::{PartitionError, PartitionReadError};
@@ -53,6 +58,7 @@ type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<LeaseSubscription>>;
 pub struct Leases {
     queues: Arc<Queues>,
     subscriptions: Mutex<ByGroupAndTopic>,
+    passes: Arc<MatchPasses>,
     cache_permits: Arc<Semaphore>,
 }
 
@@ -61,6 +67,9 @@ pub struct Leases {
 pub struct LeaseSubscription {
     consumer: QueueConsumer,
     topic: TopicId,
+    /// `None` unless the subscription has key filters.
+    filtering: Mutex<Option<Filtering>>,
+    passes: Arc<MatchPasses>,
     cache_permits: Arc<Semaphore>,
     /// A queue wakes only one task of a consumer. That task wakes the others here.
     wakeup: Notify,
@@ -117,6 +126,7 @@ impl Leases {
         Leases {
             queues,
             subscriptions: Mutex::default(),
+            passes: Arc::default(),
             cache_permits: Arc::new(Semaphore::new(bytes)),
         }
     }
@@ -149,6 +159,8 @@ impl Leases {
             Arc::new(LeaseSubscription {
                 consumer,
                 topic,
+                filtering: Mutex::default(),
+                passes: self.passes.clone(),
                 cache_permits: self.cache_permits.clone(),
                 wakeup: Notify::new(),
                 idle_sweeps: 0.into(),
@@ -175,8 +187,7 @@ impl Leases {
         loop {
             env::clock::sleep(SWEEP_PERIOD).await;
             self.subscriptions.lock().retain(|_, subscription| {
-                // Forces a write, which stores new leases and detects a reset of the queue.
-                subscription.consumer.verify_queues();
+                subscription.sweep();
                 subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
             });
         }
@@ -389,7 +400,8 @@ impl LeaseSubscription {
         Ok(leased)
     }
 
-    /// Waits until one of the partitions may have a record to lease.
+    /// Waits until one of the partitions may have a record to lease. A subscription with key
+    /// filters uses [`LeaseSubscription::wait_until_leasable`], which other records do not wake.
     pub async fn wait(&self, partitions: &[i32]) {
         loop {
             // Registered before the check, so that no wakeup is missed.
@@ -436,7 +448,6 @@ impl LeaseSubscription {
         queue: &LeaderQueue,
         batch: &mut LeaseBatch<'_>,
     ) -> Result<(), PartitionReadError> {
-        let driver = &self.consumer.driver;
         let config = batch.config;
         let isolation = self.isolation();
         let mut cached = queue.read_lock.lock().await;
@@ -452,10 +463,7 @@ impl LeaseSubscription {
 
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
-                window = driver
-                    .replicas
-                    .try_read_entries(&queue.partition, from, isolation)
-                    .await?;
+                window = self.read_window(queue, from).await?;
             }
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());
@@ -475,7 +483,7 @@ impl LeaseSubscription {
     /// is none, or the log has no readable record there yet.
     ///
     /// A queue that takes only the records of one key first skips those of other keys. It counts
-    /// the deleted ones among them as dropped.
+    /// the deleted ones among them as dropped. One with key filters skips to its next match.
     fn next_leasable_offset(
         &self,
         queue: &LeaderQueue,
@@ -497,6 +505,7 @@ impl LeaseSubscription {
                 machine.next_lease_candidate(config)
             })??;
         }
+        let offset = self.skip_to_match(queue, config, offset)?;
         (offset < isolation.readable_end(&queue.partition)).then_some(offset)
     }
 

@@ -64,6 +64,8 @@ impl Site {
 
     async fn read_matching(&self, filters: &[&str]) -> Found {
         let partition = self.jobs();
+        // After a power cut, the partition's end is known only once its log is open.
+        partition.log().expect("an open log");
         let mut found = Found::default();
         let mut from = Offset::ZERO;
         while from < partition.last_stable_offset() {
@@ -230,3 +232,5 @@ async fn tiered_records_are_indexed_by_their_first_reader() {
     assert!(again.read_count <= 2, "{again:?}");
     site.broker.stop().await;
 }
+
+mod queues;

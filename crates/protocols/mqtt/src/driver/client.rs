@@ -18,6 +18,7 @@ use gateway::{
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
+use super::leasing::TurnTable;
 use super::mapping::MappedPartition;
 use super::rpc::{Evict, ShardRequest};
 use super::shards::LocalShards;
@@ -38,6 +39,8 @@ pub(crate) struct ShardClient {
     /// reservation, and until when. The lock is held for a look-up.
     pub(super) allowances:
         parking_lot::Mutex<std::collections::BTreeMap<i32, (usize, env::clock::Deadline)>>,
+    /// Whose turn it is in the queues of shared subscriptions that this node leads.
+    pub(super) turn_table: TurnTable,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
     /// Signalled when a request waits for the scan of a partition.
@@ -58,6 +61,7 @@ impl ShardClient {
     pub(crate) fn new(internal_client: Arc<InternalClient>) -> ShardClient {
         let sessions = LocalShards::new(internal_client.replicas.node.clone());
         ShardClient {
+            turn_table: TurnTable::default(),
             internal_client,
             local_shards: sessions,
             allowances: Default::default(),

@@ -115,6 +115,11 @@ impl SuspendedMessages {
         }
     }
 
+    /// Whether any message is still suspended.
+    pub(crate) fn has_messages(&self) -> bool {
+        (self.messages.back()).is_some_and(|(end, _)| !end.has_passed())
+    }
+
     /// Returns all suspended messages to the queue, which offers them again.
     pub(crate) fn release(&mut self) {
         self.offline_members.clear();

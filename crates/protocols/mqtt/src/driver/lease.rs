@@ -36,11 +36,19 @@ pub(crate) struct Credit {
     /// Notified when a member has capacity again. All members of the shared subscription on this
     /// node have the same one.
     pub freed: Arc<Notify>,
-    /// Set when a member has joined, or takes messages again. All members of the shared
-    /// subscription on this node share the flag.
-    has_returning_member: Arc<AtomicBool>,
+    /// All members of the shared subscription on this node have the same one.
+    member_changes: Arc<MemberChanges>,
     /// After this deadline, the member counts as idle unless it has credit.
     idle_deadline: Mutex<Deadline>,
+}
+
+/// What has happened to the members of a shared subscription on this node.
+#[derive(Debug, Default)]
+pub(crate) struct MemberChanges {
+    /// A member has joined or takes messages again, and the nodes do not know that yet.
+    pub has_returning_member: AtomicBool,
+    /// Wakes the task of the shared subscription when a member has returned or left.
+    pub changed: Notify,
 }
 
 /// The leases of this node in one queue, and what its leader has not been told yet.
@@ -59,18 +67,25 @@ struct State {
 /// Gives a message back without counting its delivery.
 pub(crate) const REQUEUE: Disposition = Disposition::Suspend(Duration::ZERO);
 
+impl MemberChanges {
+    pub(crate) fn record_return(&self) {
+        self.has_returning_member.store(true, Ordering::Release);
+        self.changed.notify_one();
+    }
+}
+
 impl Credit {
     pub(crate) fn new(
         window: usize,
         freed: Arc<Notify>,
-        has_returning_member: Arc<AtomicBool>,
+        member_changes: Arc<MemberChanges>,
     ) -> Credit {
         let idle_deadline = Deadline::after(SHARED_LEASE).into();
         Credit {
             window,
             leased_count: 0.into(),
             freed,
-            has_returning_member,
+            member_changes,
             idle_deadline,
         }
     }
@@ -97,7 +112,14 @@ impl Credit {
 
 impl OpenLeases {
     pub(crate) fn open(self: &Arc<OpenLeases>, key: LeaseKey, credit: &Arc<Credit>) -> Lease {
-        self.state.lock().open.insert(key);
+        let mut state = self.state.lock();
+        state.open.insert(key);
+        if state.open.len() == 1 {
+            // The task that renews the leases sleeps while there are none.
+            self.changed.notify_one();
+        }
+        drop(state);
+
         credit.leased_count.fetch_add(1, Ordering::AcqRel);
         credit.record_activity();
         Lease {
@@ -151,11 +173,9 @@ impl Drop for Lease {
         self.leases.close(self.key, self.disposition);
         let was_idle = self.credit.record_activity().has_passed();
         if was_idle {
-            // The flag makes all nodes offer the messages again that they have suspended while this
+            // This makes all nodes offer the messages again that they have suspended while this
             // member was idle.
-            self.credit
-                .has_returning_member
-                .store(true, Ordering::Release);
+            self.credit.member_changes.record_return();
         }
         let previous_count = self.credit.leased_count.fetch_sub(1, Ordering::AcqRel);
         // The member had no credit left, so wake the tasks that wait for some.

@@ -6,6 +6,7 @@ use gateway::link::{self, Effect};
 use gateway::{Disposition, Eviction, PartitionId, Response, Result};
 use serde::{Deserialize, Serialize};
 
+use super::turns::Demand;
 use crate::machine::{Reply, Request};
 
 /// A request to a shard of the sessions.
@@ -34,23 +35,37 @@ pub(crate) struct Evict(pub Vec<u64>, pub Eviction);
 link::request!(Evict, "mqtt.evict", Conditional, Data => Result<Response>);
 
 /// The queue of a shared subscription in one partition.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct SharedQueue {
     pub name: Arc<str>,
     pub partition: PartitionId,
 }
 
-/// Leases the records that a filter selects, and waits for the first.
+/// What a node wants from the queue of a shared subscription.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LeaseShared {
+pub(crate) struct SharedInterest {
     pub queue: SharedQueue,
-    pub token: i64,
-    pub count: usize,
+    pub demand: Demand,
+    /// The prefix of the partition's mapping.
     pub prefix: Arc<str>,
     pub filter: Arc<str>,
 }
 
+/// Leases the records that a filter selects, and waits briefly for the first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseShared {
+    pub interest: SharedInterest,
+    pub token: i64,
+}
+
 link::request!(LeaseShared, "mqtt.lease", Conditional, Data => Result<Response>);
+
+/// Waits long for a record that the sender could lease, and replies whether there is one. It leases
+/// nothing, so no message is locked for a sender that has died or lost interest meanwhile.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AwaitShared(pub SharedInterest);
+
+link::request!(AwaitShared, "mqtt.await_shared", Read, Data => Result<bool>);
 
 /// Settles leases, given their offsets and tokens.
 #[derive(Clone, Debug, Serialize, Deserialize)]

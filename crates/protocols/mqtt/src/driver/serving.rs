@@ -1,45 +1,20 @@
 //! Handles the requests of other nodes, at the leader of a partition or of a session shard.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use broker::config::MqttMappingRule;
-use broker::entries::Entry;
-use broker::queues::{Lease, OrderingKeyHash, PartitionOrder, RecordSelector};
-use broker::{NodeId, TopicRef};
-use env::clock::{sleep, timeout};
+use broker::NodeId;
+use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::limits::METADATA_PROPAGATION_TIME;
+use gateway::link::Validity;
 use gateway::{Disposition, Kind, Response, Result, unavailable};
 use records::Offset;
 
 use super::client::ShardClient;
 use super::mapping;
-use super::rpc::{
-    Evict, LeaseShared, MemberReturned, ReadinessRequest, Settle, ShardRequest, SharedQueue,
-};
+use super::rpc::{Evict, MemberReturned, ReadinessRequest, Settle, ShardRequest, SharedQueue};
 use super::sharing::SharedSubscriptions;
-use crate::limits::{SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Reply, Request};
-use crate::record::mqtt_topic_of;
-
-/// The pause while a queue is being opened.
-const QUEUE_OPEN_PAUSE: Duration = Duration::from_millis(2);
-
-struct FilterSelector {
-    mapping: MqttMappingRule,
-    filter: Arc<str>,
-}
-
-impl RecordSelector for FilterSelector {
-    fn matches(&self, _: i32, entry: &Entry) -> bool {
-        names::matches(&self.filter, &mqtt_topic_of(&self.mapping, &entry.record()))
-    }
-
-    fn ordering_key(&self, _: &Entry) -> Option<OrderingKeyHash> {
-        None
-    }
-}
 
 /// Registers this node's handlers for the requests in `rpc`.
 pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>) {
@@ -47,14 +22,20 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>
     router.serve(client, ShardClient::handle_shard_request);
     router.link().serve(
         client,
-        async |client: Arc<ShardClient>, request, validity: gateway::link::Validity| {
+        async |client: Arc<ShardClient>, request, validity: Validity| {
+            let leasing = client.clone().lease_shared(validity.sender, request);
             client
                 .router
                 .response_pools()
-                .lease(validity.sender, client.clone().lease_shared(request))
+                .lease(validity.sender, leasing)
                 .await
         },
     );
+    router
+        .link()
+        .serve(client, |client, request, validity: Validity| {
+            client.await_shared(validity.sender, request)
+        });
     router.serve(client, ShardClient::settle_all);
     router.serve(client, |client, Evict(tokens, reason)| async move {
         client.inboxes.evict(&tokens, reason).await;
@@ -149,60 +130,6 @@ impl ShardClient {
             {
                 barrier.retain(|(partition, _)| mapping::find(self.node(), *partition).is_some());
             }
-        }
-    }
-
-    /// Leases up to `count` matching records from the queue of a shared subscription. It waits up
-    /// to `SHARED_WAIT` for the first.
-    async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
-        let LeaseShared {
-            queue:
-                SharedQueue {
-                    name: queue,
-                    partition: id,
-                },
-            token,
-            count,
-            prefix,
-            filter,
-        } = request;
-        let partition = self
-            .replicas
-            .topic(TopicRef::Id(id.topic_id()))?
-            .leader_partition(id.number)?;
-        let mapping = MqttMappingRule {
-            prefix,
-            topic: partition.id().topic.clone(),
-        };
-        let selection = FilterSelector { mapping, filter };
-        let partitions = [id.number];
-        let deadline = self.router.now() + SHARED_WAIT;
-        let subscription = self
-            .drivers
-            .leases
-            .subscribe(&queue, id.topic_id(), &partitions);
-        let subscription = subscription.map_err(|error| Kind::Busy.error(error))?;
-
-        loop {
-            let lease = Lease::new(token, self.router.now() + SHARED_LEASE);
-            let leased = subscription
-                .lease(
-                    &partitions,
-                    PartitionOrder::Strict,
-                    &lease,
-                    count,
-                    &selection,
-                )
-                .await?;
-            let time_left = deadline.saturating_sub(self.router.now());
-            match leased {
-                Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
-                _ if time_left.is_zero() => return Ok(Response::default()),
-                Some(_) => drop(timeout(time_left, subscription.wait(&partitions)).await),
-                // The queue is still being opened.
-                None => sleep(QUEUE_OPEN_PAUSE).await,
-            }
-            tokio::task::coop::consume_budget().await;
         }
     }
 

@@ -1,10 +1,11 @@
 //! Shared subscriptions: leases messages from their queues, and distributes them round-robin to
 //! this node's members.
 //!
-//! A node leases only as many as its members have credit for. So the nodes compete, and a slow
-//! member gets less.
+//! A node leases only as many as its members have credit for. So a slow member gets less. The
+//! leader of each queue deals its messages to the nodes in turn ([`super::turns`]).
+//!
+//! An idle subscription has one long request at the leader of each queue, and no timer of its own.
 
-use super::rpc::{LeaseShared, MemberReturned, Settle, SharedQueue};
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,15 +19,18 @@ use gateway::limits::{NODE_TIMEOUT, RETRY_BACKOFF};
 use gateway::stored::try_reserve_memory;
 use gateway::{Disposition, PartitionId, StoredRecord};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
+use super::cluster_changes::ClusterChanges;
 use super::hidden::{SuspendedMessages, call_live_nodes};
 use super::inbox::Inbox;
-use super::lease::{Credit, LeaseKey, OpenLeases, REQUEUE};
+use super::lease::{Credit, LeaseKey, MemberChanges, OpenLeases, REQUEUE};
 use super::mapping::{self, MappedPartition};
-use crate::limits::{MAINTENANCE_PERIOD, SHARED_LEASE, SHARED_WAIT};
+use super::rpc::{AwaitShared, LeaseShared, MemberReturned, Settle, SharedInterest, SharedQueue};
+use super::turns::Demand;
+use crate::limits::{MAINTENANCE_PERIOD, SHARED_IDLE_WAIT, SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Generation, Reply, Request, partition_value};
 use crate::record;
 
@@ -43,6 +47,7 @@ const ACL_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
 pub(crate) struct SharedSubscriptions {
     shard_client: Arc<ShardClient>,
     by_generation: Mutex<HashMap<u64, Arc<SharedSubscription>>>,
+    cluster_changes: ClusterChanges,
 }
 
 struct SharedSubscription {
@@ -52,8 +57,9 @@ struct SharedSubscription {
     generation: u64,
     members: Mutex<Members>,
     freed: Arc<Notify>,
-    /// A member has joined or takes messages again, and the nodes do not know that yet.
-    has_returning_member: Arc<AtomicBool>,
+    member_changes: Arc<MemberChanges>,
+    /// Each task that waits for changes of the cluster has a clone.
+    cluster_changes: watch::Receiver<()>,
     /// Counts the changes after which a suspended message may have a reader: new or returning
     /// members, and new ACLs.
     change_count: AtomicU64,
@@ -98,11 +104,20 @@ struct LeaseTask {
     task: Option<AbortHandle>,
 }
 
+/// What has become of one lease request.
+#[derive(Clone, Copy)]
+struct LeaseOutcome {
+    leased: usize,
+    /// How many of the leased messages no member can receive.
+    undeliverable: usize,
+}
+
 impl SharedSubscriptions {
     pub(crate) fn new(shard_client: Arc<ShardClient>) -> SharedSubscriptions {
         SharedSubscriptions {
             shard_client,
             by_generation: Mutex::default(),
+            cluster_changes: ClusterChanges::default(),
         }
     }
 
@@ -131,7 +146,8 @@ impl SharedSubscriptions {
                 generation: id,
                 members: Default::default(),
                 freed: Default::default(),
-                has_returning_member: Default::default(),
+                member_changes: Default::default(),
+                cluster_changes: self.cluster_changes.subscribe(&self.shard_client),
                 change_count: Default::default(),
             })
         });
@@ -139,14 +155,14 @@ impl SharedSubscriptions {
         let credit = Arc::new(Credit::new(
             subscriber.window,
             share.freed.clone(),
-            share.has_returning_member.clone(),
+            share.member_changes.clone(),
         ));
         share.members.lock().list.push(Member {
             subscriber,
             credit,
             grace_periods: Mutex::default(),
         });
-        share.has_returning_member.store(true, Ordering::Release);
+        share.member_changes.record_return();
         share.freed.notify_waiters();
         if is_new {
             self.shard_client
@@ -165,6 +181,7 @@ impl SharedSubscriptions {
                     .list
                     .retain(|member| member.subscriber.subscription_key != subscription_key);
                 share.freed.notify_waiters();
+                share.member_changes.changed.notify_one();
             }
             share.has_members()
         });
@@ -272,7 +289,9 @@ impl SharedSubscription {
     ) {
         let mut lease_tasks = HashMap::<PartitionId, LeaseTask>::new();
         let mut policy = shard_client.guard.policy();
+        let mut cluster_changes = self.cluster_changes.clone();
         while self.has_members() {
+            cluster_changes.mark_unchanged();
             let previous_policy = std::mem::replace(&mut policy, shard_client.guard.policy());
             self.announce_changes(&shard_client, !Arc::ptr_eq(&previous_policy, &policy));
             let partitions = mapping::mapped_partitions(shard_client.node(), |prefix| {
@@ -353,7 +372,15 @@ impl SharedSubscription {
                     .confirmed_epoch
                     .fetch_max(lease_task.epoch.unwrap_or(0), Ordering::Release);
             }
+
+            let is_settled = !lacks_start && lease_tasks.values().all(|task| task.epoch.is_some());
             sleep(MAINTENANCE_PERIOD).await;
+            if is_settled {
+                tokio::select! {
+                    _ = cluster_changes.changed() => {}
+                    () = self.member_changes.changed.notified() => {}
+                }
+            }
         }
     }
 
@@ -365,7 +392,10 @@ impl SharedSubscription {
     fn announce_changes(&self, shard_client: &Arc<ShardClient>, has_new_acls: bool) {
         // Without authentication, no ACL hides a message from a member, so there is nothing to
         // announce.
-        let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
+        let has_returning_member = self
+            .member_changes
+            .has_returning_member
+            .swap(false, Ordering::AcqRel)
             && !shard_client.guard.is_auth_disabled();
         let has_changed = has_returning_member || has_new_acls;
         self.change_count
@@ -391,24 +421,35 @@ impl SharedSubscription {
             let mut suspended =
                 SuspendedMessages::new(self.name.clone(), self.generation, leases.clone());
             let mut undelivered_count = 0;
-            while let Some(credit) = self.wait_for_credit(&shard_client, queue.partition).await {
+            let mut is_idle = false;
+            while let Some(mut demand) = self.wait_for_credit(&shard_client, queue.partition).await
+            {
                 suspended.release_if_changed(self.change_count.load(Ordering::Acquire));
                 suspended.release_if_member_left(&shard_client).await;
+                // Suspended messages need the checks above, so this node goes on asking.
+                if is_idle && !suspended.has_messages() {
+                    is_idle = self.stays_idle(&shard_client, &queue, demand).await;
+                    continue;
+                }
+
                 // While leased messages are undeliverable, double the lease size to get past them
                 // quickly.
-                let count = credit.max(UNDELIVERED_LEASE_MAX.min(2 * undelivered_count));
-                match self
+                demand.credit = demand
+                    .credit
+                    .max(UNDELIVERED_LEASE_MAX.min(2 * undelivered_count));
+                let outcome = self
                     .lease_and_dispatch(
                         &shard_client,
                         &queue,
                         &leases,
-                        count,
+                        demand,
                         &confirmed_epoch,
                         &mut suspended,
                     )
-                    .await
-                {
-                    Some(count) => undelivered_count = count,
+                    .await;
+                is_idle = outcome.is_some_and(|outcome| outcome.leased == 0);
+                match outcome {
+                    Some(outcome) => undelivered_count = outcome.undeliverable,
                     None => sleep(RETRY_BACKOFF).await,
                 }
             }
@@ -421,7 +462,12 @@ impl SharedSubscription {
         let settling = async {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
             while !is_leasing_done.load(Ordering::Acquire) || !leases.is_empty() {
-                timeout(SHARED_LEASE / 4, leases.changed.notified()).await;
+                if leases.is_empty() {
+                    leases.changed.notified().await;
+                    renewal = Deadline::after(SHARED_LEASE / 4);
+                } else {
+                    timeout(SHARED_LEASE / 4, leases.changed.notified()).await;
+                }
                 let dispositions = if renewal.has_passed() {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                     leases.take_dispositions_and_renew()
@@ -449,13 +495,13 @@ impl SharedSubscription {
     }
 
     /// Waits until a member of the shared subscription may read `partition` and has credit, which
-    /// is capacity for more unacknowledged messages. Returns the total credit of all such members,
+    /// is capacity for more unacknowledged messages. Returns all such members and their credit,
     /// or `None` once there is no member.
     async fn wait_for_credit(
         &self,
         shard_client: &ShardClient,
         partition: PartitionId,
-    ) -> Option<usize> {
+    ) -> Option<Demand> {
         loop {
             let mut freed = pin!(self.freed.notified());
             freed.as_mut().enable();
@@ -465,7 +511,7 @@ impl SharedSubscription {
                     member.check_permission(shard_client, &self.filter, &mapped.mapping.topic)
                 })
             };
-            let total_credit = {
+            let demand = {
                 let Members { list: members, .. } = &*self.members.lock();
                 if members.is_empty() {
                     return None;
@@ -473,13 +519,15 @@ impl SharedSubscription {
                 let ready_members = members
                     .iter()
                     .filter(|member| self.has_credit(member) && is_authorized(member));
-                ready_members
-                    .take(LEASED_MAX)
-                    .map(|member| member.credit.remaining())
-                    .sum::<usize>()
+                let mut demand = Demand::default();
+                for member in ready_members.take(LEASED_MAX) {
+                    demand.members += 1;
+                    demand.credit = LEASED_MAX.min(demand.credit + member.credit.remaining());
+                }
+                demand
             };
-            if total_credit > 0 {
-                return Some(total_credit.min(LEASED_MAX));
+            if demand.credit > 0 {
+                return Some(demand);
             }
             // Nothing tells when a member gets its permission back, so check again after a timeout.
             timeout(SHARED_WAIT, freed).await;
@@ -496,18 +544,81 @@ impl SharedSubscription {
         self.has_credit(member) || member.credit.was_recently_active()
     }
 
-    /// Leases up to `count` messages from a queue, and distributes them to the members.
-    ///
-    /// Returns how many of them no member can receive, or `None` if the lease has failed.
+    fn interest(
+        &self,
+        queue: &SharedQueue,
+        mapped: &MappedPartition,
+        demand: Demand,
+    ) -> SharedInterest {
+        SharedInterest {
+            queue: queue.clone(),
+            demand,
+            prefix: mapped.mapping.prefix.clone(),
+            filter: self.filter.clone(),
+        }
+    }
+
+    /// Waits at the leader of an idle queue for its next message. Returns true if none has come for
+    /// `SHARED_IDLE_WAIT`. Returns false as soon as there may be one, or the request is outdated.
+    async fn stays_idle(
+        &self,
+        shard_client: &ShardClient,
+        queue: &SharedQueue,
+        demand: Demand,
+    ) -> bool {
+        let id = queue.partition;
+        let node = shard_client.node();
+        let leadership = || {
+            let image = node.image();
+            let partition = id.in_image(&image)?;
+            Some((partition.leader?, partition.leader_epoch))
+        };
+        let mut cluster_changes = self.cluster_changes.clone();
+        cluster_changes.mark_unchanged();
+        let (Some((leader, epoch)), Some(mapped)) = (leadership(), mapping::find(node, id)) else {
+            return false;
+        };
+
+        let until_outdated = async {
+            loop {
+                let mut members_changed = pin!(self.freed.notified());
+                members_changed.as_mut().enable();
+                let has_same_mapping = mapping::find(node, id)
+                    .is_some_and(|current| current.mapping == mapped.mapping);
+                if !self.has_members() || !has_same_mapping || leadership() != Some((leader, epoch))
+                {
+                    return;
+                }
+                tokio::select! {
+                    () = members_changed => {}
+                    // The channel closes only when the node stops.
+                    changed = cluster_changes.changed() => if changed.is_err() { return },
+                }
+            }
+        };
+
+        // `call_leader` would wake several times a second to look for a new leader.
+        let request = AwaitShared(self.interest(queue, &mapped, demand));
+        let time_limit = SHARED_IDLE_WAIT + NODE_TIMEOUT;
+        tokio::select! {
+            has_message = shard_client.router.call_node(leader, &request, time_limit) => {
+                matches!(has_message, Ok(false))
+            }
+            () = until_outdated => false,
+        }
+    }
+
+    /// Leases messages from a queue, and distributes them to the members. Returns `None` if the
+    /// lease has failed.
     async fn lease_and_dispatch(
         &self,
         shard_client: &ShardClient,
         queue: &SharedQueue,
         leases: &Arc<OpenLeases>,
-        count: usize,
+        demand: Demand,
         confirmed_epoch: &AtomicI32,
         suspended: &mut SuspendedMessages,
-    ) -> Option<usize> {
+    ) -> Option<LeaseOutcome> {
         let mapped = mapping::find(shard_client.node(), queue.partition)?;
         // The memory counts for the first member's user. Clients choose the names of shared
         // subscriptions, so a name cannot tell users apart.
@@ -518,15 +629,8 @@ impl SharedSubscription {
         })?;
         let (messages, token) = loop {
             let token = (shard_client.node().env.random.next_u64() >> 1).cast_signed();
-            let prefix = mapped.mapping.prefix.clone();
-            let filter = self.filter.clone();
-            let request = LeaseShared {
-                queue: queue.clone(),
-                token,
-                count,
-                prefix,
-                filter,
-            };
+            let interest = self.interest(queue, &mapped, demand);
+            let request = LeaseShared { interest, token };
             let mut messages = shard_client
                 .call_leader(mapped.id, &request, SHARED_WAIT + NODE_TIMEOUT)
                 .await
@@ -562,19 +666,23 @@ impl SharedSubscription {
             sleep(RETRY_BACKOFF).await;
         }
 
+        let leased = messages.len();
         let mut undeliverable = Vec::new();
         for stored in messages {
             if let Some(mqtt_topic) = self.dispatch(shard_client, &mapped, leases, &stored, token) {
                 undeliverable.push((stored.offset, mqtt_topic));
             }
         }
-        if undeliverable.is_empty() {
-            return Some(0);
-        }
-        Some(
-            Box::pin(suspended.settle(shard_client, &mapped.mapping.topic, token, undeliverable))
-                .await,
-        )
+        let undeliverable = if undeliverable.is_empty() {
+            0
+        } else {
+            let topic = &mapped.mapping.topic;
+            Box::pin(suspended.settle(shard_client, topic, token, undeliverable)).await
+        };
+        Some(LeaseOutcome {
+            leased,
+            undeliverable,
+        })
     }
 
     /// Gives a leased message to the next member, round-robin, that has credit and may read it. If
