@@ -16,7 +16,7 @@ use replicas::Topic;
 use replicas::topics::SHARE_STATE_TOPIC;
 
 use super::amqp_queues::progress_names;
-use super::common::{DeletedTopic, consumer_kind_of};
+use super::common::{ConsumerStyle, DeletedTopic, consumer_kind_of};
 use super::table::Queues;
 use crate::drops::{ConsumerKind, DropReason};
 use crate::requests::{CountStoredBacklogs, NODE_TIMEOUT, PartitionOffsets};
@@ -59,6 +59,7 @@ impl Queues {
                 let Some(offsets) = log_range_of(&log_ranges, queue.id.partition) else {
                     continue;
                 };
+                queue.advance_to_pass(&self.queue_config(&group.id, ConsumerStyle::Leases));
                 let count_backlog = |machine: &SharePartition| {
                     let in_flight = machine.count_in_flight(offsets.start);
                     let unread = (offsets.end - machine.end_offset().max(offsets.start)).max(0);

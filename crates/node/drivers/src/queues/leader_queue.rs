@@ -5,7 +5,7 @@
 //! lock is held for the state machine only.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coordinators::queue::{FetchBudget, QueueConfig, SharePartition, keyed};
@@ -15,6 +15,7 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
+use super::match_pass::PassMember;
 use replicas::entries::RecordWindow;
 
 /// The records that a queue has read last, with their reservation in the cache of leases.
@@ -75,6 +76,8 @@ pub(super) struct LeaderQueue {
     /// Set while an attempt with an unknown outcome may have written some of the dead letters.
     /// Locked after `state`.
     pub(super) possible_dead_letters: Mutex<Option<PossibleDeadLetters>>,
+    /// Its list of matches, while its subscription has key filters. The lock is held for a copy.
+    pub(super) pass_member: Mutex<Weak<PassMember>>,
     state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored_version: watch::Sender<Option<u64>>,
@@ -121,6 +124,7 @@ impl LeaderQueue {
             epoch: partition.leader_epoch(),
             partition,
             read_lock: tokio::sync::Mutex::default(),
+            pass_member: Mutex::default(),
             state: Mutex::default(),
             stored_version: watch::Sender::new(Some(0)),
             signals,

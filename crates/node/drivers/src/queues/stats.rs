@@ -59,8 +59,9 @@ impl Queues {
         from: Offset,
         ranges_max: usize,
     ) -> Option<InFlightSnapshot> {
-        self.find_open_queue(name, id)?
-            .with_machine(|machine| machine.describe_in_flight(from, ranges_max))
+        let queue = self.find_open_queue(name, id)?;
+        queue.advance_to_pass(&self.queue_config(name, ConsumerStyle::Leases));
+        queue.with_machine(|machine| machine.describe_in_flight(from, ranges_max))
     }
 
     /// Describes the unfinished records of a queue (a share partition) from an offset on, in at

@@ -2,7 +2,7 @@
 //!
 //! Such a queue learns of new matches from the [pass](crate::queues::match_pass) over its
 //! partition, and crosses the offsets between them in one step. Without a match it reads nothing,
-//! and only a sweep moves it on.
+//! and moves on only from time to time, or when somebody counts its backlog.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -21,11 +21,17 @@ use super::LeaseSubscription;
 use crate::queues::leader_queue::LeaderQueue;
 use crate::queues::match_pass::{NextMatches, PassMember};
 
+/// A queue without matches stores its position in one of this many sweeps. So it soon gives up its
+/// claim on the records of others, and has little to search after a failover.
+const SWEEPS_PER_ADVANCE: u64 = 6;
+
 /// The key filters of a subscription, and its place in the pass over each partition.
 #[derive(Debug)]
 pub(super) struct Filtering {
     filters: KeyFilters,
-    members: BTreeMap<i32, PassMember>,
+    members: BTreeMap<i32, Arc<PassMember>>,
+    /// Begins at a random number, so that the subscriptions do not all write in the same sweep.
+    sweep_count: u64,
 }
 
 /// What a queue has to lease.
@@ -46,6 +52,7 @@ impl LeaseSubscription {
             *filtering = filters.map(|filters| Filtering {
                 filters,
                 members: BTreeMap::new(),
+                sweep_count: self.consumer.driver.node.env.random.next_u64(),
             });
         }
     }
@@ -108,7 +115,9 @@ impl LeaseSubscription {
     /// filters, or if the record at `from` has passed them before.
     fn next_matches(&self, queue: &LeaderQueue, from: Offset) -> Option<NextMatches> {
         let mut filtering = self.filtering.lock();
-        let Filtering { filters, members } = filtering.as_mut()?;
+        let Filtering {
+            filters, members, ..
+        } = filtering.as_mut()?;
         if from < queue.with_machine(SharePartition::end_offset)? {
             return None;
         }
@@ -124,9 +133,13 @@ impl LeaseSubscription {
             let member = self
                 .passes
                 .join(replicas, queue, isolation, filters.clone(), wakeup);
-            members.insert(partition, member);
+            members.insert(partition, Arc::new(member));
         }
-        Some(members.get(&partition)?.next_matches(from))
+
+        let member = members.get(&partition)?;
+        // The queue may have been opened again since the member joined.
+        *queue.pass_member.lock() = Arc::downgrade(member);
+        Some(member.next_matches(from))
     }
 
     /// Moves a queue from its next candidate `from` to its next match. Returns the offset at which
@@ -181,12 +194,11 @@ impl LeaseSubscription {
     /// The periodic work for the subscription's queues.
     ///
     /// Without filters, each forces a write, which stores new leases and detects a reset. With
-    /// filters, each moves to the position of its pass, so that it claims no records of others and
-    /// has little to search after a failover. It writes nothing if nothing has changed.
+    /// filters, a queue writes only if it has a reason.
     pub(super) fn sweep(&self) {
-        if self.filtering.lock().is_none() {
+        let Some(sweep_count) = self.filtering.lock().as_mut().map(Filtering::count_sweep) else {
             return self.consumer.verify_queues();
-        }
+        };
 
         let config = self.consumer.queue_config();
         let driver = &self.consumer.driver;
@@ -198,19 +210,37 @@ impl LeaseSubscription {
                 continue;
             }
 
-            if let Some(Some(from)) =
-                queue.with_machine(|machine| machine.next_lease_candidate(&config))
-                && let Some(NextMatches::Absent { end }) = self.next_matches(&queue, from)
-                && end > from
-            {
-                queue.update_machine(&config, |machine| machine.skip(from..end));
+            if sweep_count.is_multiple_of(SWEEPS_PER_ADVANCE) {
+                queue.advance_to_pass(&config);
             }
-
             let has_leases = queue.with_machine(|machine| machine.deadline().is_some());
             let may_have_lost_state = state_election_epoch > queue.state_election_epoch;
             if has_leases == Some(true) || may_have_lost_state {
                 queue.force_write();
             }
+        }
+    }
+}
+
+impl Filtering {
+    fn count_sweep(&mut self) -> u64 {
+        self.sweep_count = self.sweep_count.wrapping_add(1);
+        self.sweep_count
+    }
+}
+
+impl LeaderQueue {
+    /// Moves a queue without matches to the position of its pass, so that the records of others do
+    /// not count as its backlog. That causes a write.
+    pub(in crate::queues) fn advance_to_pass(&self, config: &QueueConfig) {
+        let Some(member) = self.pass_member.lock().upgrade() else {
+            return;
+        };
+        if let Some(from) = self.with_machine(SharePartition::end_offset)
+            && let NextMatches::Absent { end } = member.next_matches(from)
+            && end > from
+        {
+            self.update_machine(config, |machine| machine.skip(from..end));
         }
     }
 }

@@ -39,6 +39,13 @@ impl RecordSelector for Worker {
     }
 }
 
+fn queue_id(site: &Site) -> QueueId {
+    QueueId {
+        topic: site.jobs().id().topic_id.0.into_bytes(),
+        partition: 0,
+    }
+}
+
 impl Worker {
     fn new(site: &Site, id: u64, filter: &str) -> Worker {
         let name = anchored::queue_name(id, 0);
@@ -83,10 +90,7 @@ impl Worker {
     }
 
     async fn accept(&self, site: &Site, offset: i64) {
-        let queue = QueueId {
-            topic: site.jobs().id().topic_id.0.into_bytes(),
-            partition: 0,
-        };
+        let queue = queue_id(site);
         let accept = LeaseUpdate::Settle(AcknowledgeType::Accept);
         let leases = &site.broker.drivers().leases;
         let stored = leases.update_lease(&self.name, queue, Offset(offset), TOKEN, accept);
@@ -110,6 +114,11 @@ async fn a_queue_looks_at_no_record_of_others() {
     }
     assert_eq!(busy.compared.load(Ordering::Relaxed), 3);
     assert_eq!(idle.compared.load(Ordering::Relaxed), 0);
+
+    let queues = &site.broker.drivers().queues;
+    let described = queues.describe_open_queue(&idle.name, queue_id(&site), Offset::ZERO, 1);
+    let end = site.jobs().high_watermark();
+    assert_eq!(described.expect("open").start(), end, "it has no backlog");
     site.broker.stop().await;
 }
 
