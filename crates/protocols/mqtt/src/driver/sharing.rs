@@ -6,6 +6,8 @@
 //!
 //! An idle subscription has one long request at the leader of each queue, and no timer of its own.
 
+mod idle;
+
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,9 +30,9 @@ use super::hidden::{SuspendedMessages, call_live_nodes};
 use super::inbox::Inbox;
 use super::lease::{Credit, LeaseKey, MemberChanges, OpenLeases, REQUEUE};
 use super::mapping::{self, MappedPartition};
-use super::rpc::{AwaitShared, LeaseShared, MemberReturned, Settle, SharedInterest, SharedQueue};
+use super::rpc::{LeaseShared, MemberReturned, Settle, SharedInterest, SharedQueue};
 use super::turns::Demand;
-use crate::limits::{MAINTENANCE_PERIOD, SHARED_IDLE_WAIT, SHARED_LEASE, SHARED_WAIT};
+use crate::limits::{MAINTENANCE_PERIOD, SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Generation, Reply, Request, partition_value};
 use crate::record;
 
@@ -555,56 +557,6 @@ impl SharedSubscription {
             demand,
             prefix: mapped.mapping.prefix.clone(),
             filter: self.filter.clone(),
-        }
-    }
-
-    /// Waits at the leader of an idle queue for its next message. Returns true if none has come for
-    /// `SHARED_IDLE_WAIT`. Returns false as soon as there may be one, or the request is outdated.
-    async fn stays_idle(
-        &self,
-        shard_client: &ShardClient,
-        queue: &SharedQueue,
-        demand: Demand,
-    ) -> bool {
-        let id = queue.partition;
-        let node = shard_client.node();
-        let leadership = || {
-            let image = node.image();
-            let partition = id.in_image(&image)?;
-            Some((partition.leader?, partition.leader_epoch))
-        };
-        let mut cluster_changes = self.cluster_changes.clone();
-        cluster_changes.mark_unchanged();
-        let (Some((leader, epoch)), Some(mapped)) = (leadership(), mapping::find(node, id)) else {
-            return false;
-        };
-
-        let until_outdated = async {
-            loop {
-                let mut members_changed = pin!(self.freed.notified());
-                members_changed.as_mut().enable();
-                let has_same_mapping = mapping::find(node, id)
-                    .is_some_and(|current| current.mapping == mapped.mapping);
-                if !self.has_members() || !has_same_mapping || leadership() != Some((leader, epoch))
-                {
-                    return;
-                }
-                tokio::select! {
-                    () = members_changed => {}
-                    // The channel closes only when the node stops.
-                    changed = cluster_changes.changed() => if changed.is_err() { return },
-                }
-            }
-        };
-
-        // `call_leader` would wake several times a second to look for a new leader.
-        let request = AwaitShared(self.interest(queue, &mapped, demand));
-        let time_limit = SHARED_IDLE_WAIT + NODE_TIMEOUT;
-        tokio::select! {
-            has_message = shard_client.router.call_node(leader, &request, time_limit) => {
-                matches!(has_message, Ok(false))
-            }
-            () = until_outdated => false,
         }
     }
 
