@@ -179,3 +179,20 @@ impl Default for LogConfig {
 
 /// The names of the headers whose values are indexed beside the record key.
 pub type IndexedHeaders = &'static [&'static str];
+
+/// The terms that a key index has beside the complete keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IndexedTerms {
+    pub headers: IndexedHeaders,
+    pub level_separator: Option<u8>,
+}
+
+impl LogConfig {
+    /// `None` if the log has no key index.
+    pub(crate) fn indexed_terms(&self) -> Option<IndexedTerms> {
+        Some(IndexedTerms {
+            headers: self.key_index?,
+            level_separator: self.key_level_separator,
+        })
+    }
+}

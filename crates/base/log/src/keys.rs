@@ -36,7 +36,7 @@ use uuid::Uuid;
 
 use self::file::RunTable;
 use self::runs::{IndexRun, IndexRuns, run_ranges_in};
-use self::terms::IndexedTerms;
+use crate::config::IndexedTerms;
 use crate::log::Log;
 use crate::log_dir::LogDir;
 use crate::names;

@@ -22,5 +22,6 @@ pub(crate) mod serving;
 pub(crate) mod session_driver;
 mod shards;
 pub(crate) mod sharing;
+mod turn_table;
 mod turns;
 mod wills;

@@ -17,8 +17,9 @@ use records::{HEADER_LEN, Offset};
 
 use super::file::{KeyEntry, RunHeader};
 use super::runs::{IndexRun, IndexRuns, IndexingProgress};
-use super::terms::{CollectedEntries, IndexedTerms};
+use super::terms::CollectedEntries;
 use super::{INDEXED_TAIL_BYTES_MIN, RUN_ENTRIES_MAX, uncovered_ranges};
+use crate::config::IndexedTerms;
 use crate::error::LogError;
 use crate::files;
 use crate::index::to_relative_offset;

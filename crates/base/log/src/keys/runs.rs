@@ -13,7 +13,7 @@ use records::Offset;
 
 use super::file::RunHeader;
 use super::runs;
-use super::terms::IndexedTerms;
+use crate::config::IndexedTerms;
 use crate::names;
 use crate::segment::Segment;
 

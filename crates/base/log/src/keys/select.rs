@@ -15,7 +15,8 @@ use super::file::{
     BLOCK_ENTRIES, KeyEntry, RunHeader, RunTable, invalid_data, pack_entry, relative_offset_of,
 };
 use super::runs::IndexRun;
-use super::terms::{CollectedEntries, IndexedTerms, KeyTerm};
+use super::terms::{CollectedEntries, KeyTerm};
+use crate::config::IndexedTerms;
 use crate::index::to_relative_offset;
 use crate::log::Log;
 

@@ -6,7 +6,7 @@ use records::{Batch, Offset, Record};
 
 use super::file::{KeyEntry, pack_entry};
 use crate::compact::hash::{HashSecret, hash};
-use crate::config::{IndexedHeaders, LogConfig};
+use crate::config::IndexedTerms;
 use crate::index::to_relative_offset;
 use crate::log::Log;
 
@@ -18,20 +18,13 @@ const INDEXED_LEVELS_MAX: usize = 16;
 pub enum KeyTerm<'a> {
     /// A complete key, or the value of an indexed header.
     Key(&'a [u8]),
-    /// One level of a key. See [`LogConfig::key_level_separator`].
+    /// One level of a key. See [`crate::LogConfig::key_level_separator`].
     Level {
         /// The number of levels before it.
         depth: usize,
         /// Its text.
         text: &'a [u8],
     },
-}
-
-/// The terms that an index has beside the complete keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct IndexedTerms {
-    pub headers: IndexedHeaders,
-    pub level_separator: Option<u8>,
 }
 
 /// The entries of some batches, in the order of their records.
@@ -43,19 +36,9 @@ pub(super) struct CollectedEntries {
     pub timestamps: RangeInclusive<i64>,
 }
 
-impl LogConfig {
-    /// `None` if the log has no key index.
-    pub(super) fn indexed_terms(&self) -> Option<IndexedTerms> {
-        Some(IndexedTerms {
-            headers: self.key_index?,
-            level_separator: self.key_level_separator,
-        })
-    }
-}
-
 impl IndexedTerms {
     /// Whether an index with these terms lists every record that has `term`.
-    pub fn covers(self, term: KeyTerm<'_>) -> bool {
+    pub(super) fn covers(self, term: KeyTerm<'_>) -> bool {
         match term {
             KeyTerm::Key(_) => true,
             KeyTerm::Level { depth, .. } => {

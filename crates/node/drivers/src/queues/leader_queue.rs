@@ -15,7 +15,7 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
-use super::match_pass::PassMember;
+use super::match_pass::{NextMatches, PassMember};
 use replicas::entries::RecordWindow;
 
 /// The records that a queue has read last, with their reservation in the cache of leases.
@@ -294,6 +294,20 @@ impl LeaderQueue {
             self.count_deleted(machine.skip(freed.clone()), freed.end);
         }
         machine.skip(cleaned_end..offsets.end);
+    }
+
+    /// Moves a queue without matches to the position of its pass, so that the records of others do
+    /// not count as its backlog. That causes a write.
+    pub(super) fn advance_to_pass(&self, config: &QueueConfig) {
+        let Some(member) = self.pass_member.lock().upgrade() else {
+            return;
+        };
+        if let Some(from) = self.with_machine(SharePartition::end_offset)
+            && let NextMatches::Absent { end } = member.next_matches(from)
+            && end > from
+        {
+            self.update_machine(config, |machine| machine.skip(from..end));
+        }
     }
 
     /// Counts `count` undelivered records that were below `log_start` as dropped.

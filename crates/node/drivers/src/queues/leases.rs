@@ -7,7 +7,7 @@
 
 mod filtering;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,17 +23,16 @@ use records::Offset;
 use records::delivery::QueueId;
 use tokio::sync::{Notify, Semaphore};
 
-use self::filtering::Filtering;
-pub use self::filtering::Leasable;
 use super::common::{ConsumerStyle, topic_id};
 use super::common::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
 use super::consumer::{QueueConsumer, SettleError, TooManyQueues};
 use super::fetch::isolation_of;
 use super::leader_queue::LeaderQueue;
-use super::match_pass::MatchPasses;
+use super::match_pass::{MatchPasses, PassMember};
 use super::table::Queues;
 use replicas::entries::{Entry, RecordWindow};
 use replicas::error::{PartitionError, PartitionReadError};
+use replicas::key_filters::KeyFilters;
 use replicas::read::{Isolation, wait_for_records};
 
 /// The most reads of one queue for one response. A filter may match nothing, and other connections
@@ -74,6 +73,24 @@ pub struct LeaseSubscription {
     /// A queue wakes only one task of a consumer. That task wakes the others here.
     wakeup: Notify,
     idle_sweeps: AtomicU32,
+}
+
+/// The key filters of a subscription, and its place in the pass over each partition.
+#[derive(Debug)]
+struct Filtering {
+    filters: KeyFilters,
+    members: BTreeMap<i32, Arc<PassMember>>,
+    /// Begins at a random number, so that the subscriptions do not all write in the same sweep.
+    sweep_count: u64,
+}
+
+/// What a queue has to lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leasable {
+    /// The next record was delivered before.
+    Redelivery,
+    /// At most this many records that were never delivered.
+    New(usize),
 }
 
 /// Decides about records by their content.

@@ -26,8 +26,6 @@ use replication::Partition;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::leader_queue::LeaderQueue;
-
 /// The most ranges of offsets in one list. Beyond it, the list forgets its oldest.
 const LISTED_RANGES_MAX: usize = 256;
 
@@ -43,10 +41,10 @@ pub(super) struct MatchPasses(Mutex<HashMap<PassId, Weak<MatchPass>>>);
 
 /// A pass serves one leader epoch, so no truncation can change the offsets in its lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct PassId {
-    partition: QueueId,
-    epoch: LeaderEpoch,
-    isolation: Isolation,
+pub(super) struct PassId {
+    pub partition: QueueId,
+    pub epoch: LeaderEpoch,
+    pub isolation: Isolation,
 }
 
 #[derive(Debug)]
@@ -97,21 +95,16 @@ struct MatchList {
 }
 
 impl MatchPasses {
-    /// Adds `queue` to the pass over its partition, and starts that pass if there is none. `wakeup`
+    /// Adds a queue to the pass `id` over `partition`, and starts that pass if there is none. `wakeup`
     /// is notified when the queue has a new match, and when this node stops leading.
     pub(super) fn join(
         &self,
         replicas: &Arc<Replicas>,
-        queue: &LeaderQueue,
-        isolation: Isolation,
+        id: PassId,
+        partition: &Arc<Partition>,
         filters: KeyFilters,
         wakeup: Arc<Notify>,
     ) -> PassMember {
-        let id = PassId {
-            partition: queue.id,
-            epoch: queue.epoch,
-            isolation,
-        };
         let mut passes = self.0.lock();
         let existing = passes.get(&id).and_then(Weak::upgrade);
         let pass = existing
@@ -121,7 +114,7 @@ impl MatchPasses {
                 if passes.len() == passes.capacity() {
                     passes.retain(|_, pass| pass.strong_count() > 0);
                 }
-                let pass = Arc::new(MatchPass::start(id, replicas, &queue.partition));
+                let pass = Arc::new(MatchPass::start(id, replicas, partition));
                 passes.insert(id, Arc::downgrade(&pass));
                 pass
             });
@@ -193,11 +186,9 @@ async fn follow_partition(
 }
 
 impl PassMember {
-    /// Whether it belongs to the pass that `queue` needs now.
-    pub(super) fn serves(&self, queue: &LeaderQueue, isolation: Isolation) -> bool {
-        self.pass.id.epoch == queue.epoch
-            && self.pass.id.isolation == isolation
-            && self.pass.is_running()
+    /// Whether it belongs to the pass `id`, and that still runs.
+    pub(super) fn is_in(&self, id: PassId) -> bool {
+        self.pass.id == id && self.pass.is_running()
     }
 
     /// The matches from `from` on. The list forgets the earlier ones.

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use archive::RemoteLogCache;
 use env::Clock;
 use log::{Candidates, KeySelection, MemoryRun};
 use metadata::TopicId;
@@ -20,7 +21,6 @@ use replication::Partition;
 
 use super::reads::{get_object, mark_read_to_end};
 use crate::error::PartitionReadError;
-use crate::read::RemoteLogCache;
 
 /// No further object is indexed while the indexes have this size. Evicting instead would make each
 /// reader of a long range index every object again, which costs more than a scan.

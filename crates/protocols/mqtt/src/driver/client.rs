@@ -18,10 +18,10 @@ use gateway::{
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
-use super::leasing::TurnTable;
 use super::mapping::MappedPartition;
 use super::rpc::{Evict, ShardRequest};
 use super::shards::LocalShards;
+use super::turn_table::TurnTable;
 use crate::machine::{Page, PartitionOffsets, Reply, Request, SessionHolder};
 
 /// How long a connection has to hand its session over. After that, the session goes on from its

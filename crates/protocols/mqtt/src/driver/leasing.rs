@@ -1,11 +1,9 @@
 //! Serves the requests for messages of shared subscriptions, at the leader of a partition.
 //!
-//! The requests of all nodes for one queue wait here, and [`Turns`] says whose turn it is. Locks
-//! are held for a look-up or a decision.
+//! The requests of all nodes for one queue wait here, and [`super::turns`] says whose turn it is.
 
-use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::MqttMappingRule;
@@ -16,29 +14,15 @@ use broker::queues::{
 use broker::{NodeId, TopicRef};
 use env::clock::{sleep, timeout};
 use gateway::{Kind, Response, Result};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use super::client::ShardClient;
-use super::rpc::{AwaitShared, LeaseShared, SharedInterest, SharedQueue};
-use super::turns::Turns;
+use super::rpc::{AwaitShared, LeaseShared, SharedInterest};
+use super::turn_table::QueueTurns;
 use crate::limits::{SHARED_IDLE_WAIT, SHARED_LEASE, SHARED_WAIT};
 use crate::record::{key_filters_of, mqtt_topic_of};
 
 /// The pause while a queue is being opened.
 const QUEUE_OPEN_PAUSE: Duration = Duration::from_millis(2);
-
-/// The turns of the queues that this node leads.
-#[derive(Default)]
-pub(crate) struct TurnTable(Mutex<HashMap<SharedQueue, Arc<QueueTurns>>>);
-
-struct QueueTurns {
-    /// The turns are forgotten after it has ended.
-    subscription: Weak<LeaseSubscription>,
-    turns: Mutex<Turns>,
-    /// Notified when a node has taken its turn.
-    turn_taken: Notify,
-}
 
 /// A node's request while it competes for a queue.
 struct OpenRequest<'a> {
@@ -63,33 +47,6 @@ impl RecordSelector for FilterSelector {
 
     fn ordering_key(&self, _: &Entry) -> Option<OrderingKeyHash> {
         None
-    }
-}
-
-impl TurnTable {
-    /// The turns of `queue`, which last as long as its `subscription`.
-    fn turns_of(
-        &self,
-        queue: SharedQueue,
-        subscription: &Arc<LeaseSubscription>,
-    ) -> Arc<QueueTurns> {
-        let is_alive = |turns: &Arc<QueueTurns>| turns.subscription.strong_count() > 0;
-        let mut table = self.0.lock();
-        if let Some(turns) = table.get(&queue).filter(|turns| is_alive(turns)) {
-            return turns.clone();
-        }
-
-        // Before the map grows, drop the turns of subscriptions that have ended.
-        if table.len() == table.capacity() {
-            table.retain(|_, turns| is_alive(turns));
-        }
-        let turns = Arc::new(QueueTurns {
-            subscription: Arc::downgrade(subscription),
-            turns: Mutex::default(),
-            turn_taken: Notify::new(),
-        });
-        table.insert(queue, turns.clone());
-        turns
     }
 }
 

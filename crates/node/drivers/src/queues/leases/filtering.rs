@@ -17,31 +17,13 @@ use replicas::filtered::FilteredRead;
 use replicas::key_filters::KeyFilters;
 use replicas::read::wait_for_records;
 
-use super::LeaseSubscription;
+use super::{Filtering, Leasable, LeaseSubscription};
 use crate::queues::leader_queue::LeaderQueue;
-use crate::queues::match_pass::{NextMatches, PassMember};
+use crate::queues::match_pass::{NextMatches, PassId};
 
 /// A queue without matches stores its position in one of this many sweeps. So it soon gives up its
 /// claim on the records of others, and has little to search after a failover.
 const SWEEPS_PER_ADVANCE: u64 = 6;
-
-/// The key filters of a subscription, and its place in the pass over each partition.
-#[derive(Debug)]
-pub(super) struct Filtering {
-    filters: KeyFilters,
-    members: BTreeMap<i32, Arc<PassMember>>,
-    /// Begins at a random number, so that the subscriptions do not all write in the same sweep.
-    sweep_count: u64,
-}
-
-/// What a queue has to lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leasable {
-    /// The next record was delivered before.
-    Redelivery,
-    /// At most this many records that were never delivered.
-    New(usize),
-}
 
 impl LeaseSubscription {
     /// Declares that the selectors of this subscription match no record outside of `filters`. With
@@ -122,17 +104,21 @@ impl LeaseSubscription {
             return None;
         }
 
-        let isolation = self.isolation();
+        let pass = PassId {
+            partition: queue.id,
+            epoch: queue.epoch,
+            isolation: self.isolation(),
+        };
         let partition = queue.id.partition;
         let is_member = members
             .get(&partition)
-            .is_some_and(|member| member.serves(queue, isolation));
+            .is_some_and(|member| member.is_in(pass));
         if !is_member {
             let replicas = &self.consumer.driver.replicas;
             let wakeup = self.consumer.wakeup.clone();
-            let member = self
-                .passes
-                .join(replicas, queue, isolation, filters.clone(), wakeup);
+            let member =
+                self.passes
+                    .join(replicas, pass, &queue.partition, filters.clone(), wakeup);
             members.insert(partition, Arc::new(member));
         }
 
@@ -226,21 +212,5 @@ impl Filtering {
     fn count_sweep(&mut self) -> u64 {
         self.sweep_count = self.sweep_count.wrapping_add(1);
         self.sweep_count
-    }
-}
-
-impl LeaderQueue {
-    /// Moves a queue without matches to the position of its pass, so that the records of others do
-    /// not count as its backlog. That causes a write.
-    pub(in crate::queues) fn advance_to_pass(&self, config: &QueueConfig) {
-        let Some(member) = self.pass_member.lock().upgrade() else {
-            return;
-        };
-        if let Some(from) = self.with_machine(SharePartition::end_offset)
-            && let NextMatches::Absent { end } = member.next_matches(from)
-            && end > from
-        {
-            self.update_machine(config, |machine| machine.skip(from..end));
-        }
     }
 }
