@@ -5,7 +5,7 @@
 //! lock is held for the state machine only.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coordinators::queue::{FetchBudget, QueueConfig, SharePartition, keyed};
@@ -15,6 +15,7 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
+use super::match_pass::{NextMatches, PassMember};
 use replicas::entries::RecordWindow;
 
 /// The records that a queue has read last, with their reservation in the cache of leases.
@@ -75,6 +76,8 @@ pub(super) struct LeaderQueue {
     /// Set while an attempt with an unknown outcome may have written some of the dead letters.
     /// Locked after `state`.
     pub(super) possible_dead_letters: Mutex<Option<PossibleDeadLetters>>,
+    /// Its list of matches, while its subscription has key filters. The lock is held for a copy.
+    pub(super) pass_member: Mutex<Weak<PassMember>>,
     state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored_version: watch::Sender<Option<u64>>,
@@ -121,6 +124,7 @@ impl LeaderQueue {
             epoch: partition.leader_epoch(),
             partition,
             read_lock: tokio::sync::Mutex::default(),
+            pass_member: Mutex::default(),
             state: Mutex::default(),
             stored_version: watch::Sender::new(Some(0)),
             signals,
@@ -290,6 +294,20 @@ impl LeaderQueue {
             self.count_deleted(machine.skip(freed.clone()), freed.end);
         }
         machine.skip(cleaned_end..offsets.end);
+    }
+
+    /// Moves a queue without matches to the position of its pass, so that the records of others do
+    /// not count as its backlog. That causes a write.
+    pub(super) fn advance_to_pass(&self, config: &QueueConfig) {
+        let Some(member) = self.pass_member.lock().upgrade() else {
+            return;
+        };
+        if let Some(from) = self.with_machine(SharePartition::end_offset)
+            && let NextMatches::Absent { end } = member.next_matches(from)
+            && end > from
+        {
+            self.update_machine(config, |machine| machine.skip(from..end));
+        }
     }
 
     /// Counts `count` undelivered records that were below `log_start` as dropped.
