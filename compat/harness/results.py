@@ -112,6 +112,7 @@ checkpoints of one replica. Neighbours are other clients that misbehave.
 | MQTT, NATS | A subscription skips the messages that its user may not read, and a session ends when its user is deleted. These messages count as discarded. |
 | NATS | A subscription begins at the end of its topic, so the workload reads earlier events over HTTP. |
 | RocketMQ Remoting | The test restarts the client when its node fails. |
+| Kafka consumer groups, RocketMQ Remoting, HTTP | Their consumers do not compete for single messages: each reads whole partitions. |
 | more partitions | A key can move to another partition, so its order is not kept across the change. |
 """
 

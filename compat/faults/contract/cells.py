@@ -5,7 +5,7 @@ from typing import NamedTuple
 from faults.contract import guarantees
 from faults.contract.events.event import Event
 from faults.contract.stage import Stage
-from faults.contract.ways.table import Way
+from faults.contract.ways.table import CREWS, Way
 
 RIGHT, WRONG, EXEMPT = "right", "wrong", "does not apply"
 NO_RIGHTS = "The event denies nothing."
@@ -22,6 +22,14 @@ NO_ID = {
     "mqtt": "MQTT has no field for an id. A publisher can send one as a user property.",
     **dict.fromkeys(("actor", "notice", "schema", "lines"), "The way has a position or a name of its own, which rule 2 checks."),
 }
+NO_WORKERS = "The event has no consumers that compete."
+NO_COMPETITION = "The way has no consumers that compete for single messages, or another way stands for them."
+BY_PARTITION = "Each partition has one consumer, which the group's assignor chooses."
+NOT_COMPETING = {
+    "kafka-group": BY_PARTITION,
+    "remoting": f"{BY_PARTITION} Walser does not support POP consumption.",
+    "http": "Each HTTP reader gets all records, and keeps its own position.",
+}
 
 
 class Cell(NamedTuple):
@@ -34,12 +42,17 @@ class Cell(NamedTuple):
     why: str = ""
 
 
+def _no_competition(way: Way) -> str:
+    return "" if any(it.way == way.name for it in CREWS.values()) else NOT_COMPETING.get(way.name, NO_COMPETITION)
+
+
 def exemption(event: Event, way: Way, rule: int) -> str:
     """Why a rule that was not tried does not apply. Empty if it does."""
     reasons = {guarantees.RIGHTS: NO_RIGHTS, guarantees.NAMED: event.no_trouble,
                guarantees.COUNTED: "" if way.has_lifetime else NO_LIFETIME,
                guarantees.AGREES: NO_BACKLOG.get(way.name, "" if event.counts_backlogs else NOT_QUIET),
-               guarantees.KEEPS_ID: NO_ID.get(way.name, NO_ID.get(way.protocol, ""))}
+               guarantees.KEEPS_ID: NO_ID.get(way.name, NO_ID.get(way.protocol, "")),
+               guarantees.EVEN: _no_competition(way) or ("" if event.has_workers else NO_WORKERS)}
     return reasons.get(rule, "")
 
 

@@ -28,19 +28,30 @@ def install_all() -> None:
     builds.built("go")
 
 
+def start_program(name: str, arguments: list[str], log: Path, variables: dict[str, str] | None = None) -> subprocess.Popen[str]:
+    """Starts a program of this folder with the clients' Python. Its home is the folder of its log."""
+    log.parent.mkdir(parents=True, exist_ok=True)
+    environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    environment |= {"HOME": str(log.parent), cache.VARIABLE: str(cache.CACHE)} | (variables or {})
+    with open(log, "wb") as errors:
+        return subprocess.Popen([PYTHON.directory / "bin" / "python", "-P", Path(__file__).with_name(name), *arguments], text=True,
+                                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, env=environment, start_new_session=True)
+
+
+def kill_program(process: subprocess.Popen[str]) -> None:
+    """Ends such a program, and those that it has started."""
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
 class Clients:
     """The worker of one way. Its log and the lines of its history are in `home`."""
 
     def __init__(self, way: Way, hosts: list[str], home: Path, bulk_rate: int) -> None:
         self.way = way
         self.live, self.waiting = self.lanes = [History(way.lane(it)) for it in table.LANES]
-        home.mkdir(parents=True, exist_ok=True)
-        environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-        environment |= {"HOME": str(home), cache.VARIABLE: str(cache.CACHE), "BULK_RATE": str(bulk_rate)}
-        with open(home / f"{way.name}.log", "wb") as log:
-            self.process = subprocess.Popen(
-                [PYTHON.directory / "bin" / "python", "-P", Path(__file__).with_name("worker.py"), way.name, *hosts], text=True,
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=environment, start_new_session=True)
+        self.process = start_program("worker.py", [way.name, *hosts], home / f"{way.name}.log", {"BULK_RATE": str(bulk_rate)})
         threading.Thread(target=self._listen, args=(home / f"{way.name}.history",), daemon=True).start()
 
     def _listen(self, path: Path) -> None:
@@ -61,9 +72,7 @@ class Clients:
 
     def kill(self) -> None:
         """Ends the worker and its programs."""
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
+        kill_program(self.process)
 
 
 def provide(node: Machine, ways: list[Way]) -> None:

@@ -7,7 +7,7 @@ from faults.contract import history
 from faults.contract.history import History, Message, Span
 from faults.contract.ways.table import LIFETIME_SECONDS, Way
 
-DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED, AGREES, KEEPS_ID = range(1, 10)
+DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED, AGREES, KEEPS_ID, EVEN = range(1, 11)
 RULES = {
     DELIVERED: "An acknowledged message is delivered, unless an operator discards it. Messages that are acknowledged after the "
                "operator's action are always delivered.",
@@ -20,7 +20,17 @@ RULES = {
     NAMED: "Status, health and metrics report a fault while it lasts.",
     AGREES: "The backlog that Walser reports for a consumer equals what that consumer then receives.",
     KEEPS_ID: "Every delivered message has a unique id, which stays the same when the message is redelivered.",
+    EVEN: "Consumers that compete for messages share them evenly, whichever nodes they connect to, unless keys, priorities or a "
+          "single active consumer decide. The busiest of three equal workers gets at most 40 % of the jobs.",
 }
+BUSIEST_SHARE_MAX = 0.4
+
+
+def unevenness(shares: list[int], jobs: int) -> str:
+    """What is wrong if three workers have taken so many of the jobs. Empty if nothing is."""
+    if sum(shares) < jobs:
+        return f"the workers have taken only {shares} of {jobs} jobs"
+    return f"the workers share the jobs unevenly, as {shares}" if max(shares) > BUSIEST_SHARE_MAX * jobs else ""
 
 
 class Count(NamedTuple):

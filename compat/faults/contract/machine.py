@@ -19,6 +19,7 @@ SOURCE = Path(__file__).with_name("machine.c")
 SHIM = Tool("contract-machine", [SOURCE], lambda directory: install.run(
     "machine.c", ["gcc", "-O2", "-shared", "-fPIC", "-o", str(directory / "machine.so"), str(SOURCE), "-ldl", "-lpthread"]))
 BUDGET_BYTES = 256 << 20
+MQTT_TOPICS = [*(topic for way in table.WAYS.values() if way.protocol == "mqtt" for topic in way.topics()), table.CREWS["mqtt-share"].jobs]
 # Short times, so that an event takes seconds.
 SETTINGS = {
     "queued.max.request.bytes": str(BUDGET_BYTES),
@@ -31,7 +32,7 @@ SETTINGS = {
     "group.share.record.lock.duration.ms": "10000",
     "group.share.max.delivery.count.limit": "25",
     "group.share.delivery.count.limit": "25",
-    "mqtt.rules": ",".join(f"{topic}/={topic}" for way in table.WAYS.values() if way.protocol == "mqtt" for topic in way.topics()),
+    "mqtt.rules": ",".join(f"{topic}/={topic}" for topic in MQTT_TOPICS),
 }
 FEW_PARTITIONS = dict.fromkeys([
     "offsets.topic.num.partitions", "transaction.state.log.num.partitions", "share.coordinator.state.topic.num.partitions",

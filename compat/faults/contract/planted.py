@@ -7,7 +7,7 @@ import time
 from typing import NamedTuple
 
 from faults.contract import guarantees, history
-from faults.contract.events import backlogs, rights
+from faults.contract.events import backlogs, rights, workers
 from faults.contract.events.event import NODE_DOWN, Event
 from faults.contract.history import History, Span
 from faults.contract.machine import BUDGET_BYTES, Faults, Machine
@@ -124,6 +124,11 @@ def republish(stage: Stage, node: Machine) -> None:
     node.web(f"POST topics/{lane.name}/records", {"records": [{"value": f"{lane.name}#{message.number}"}]})
 
 
+def favour(stage: Stage, node: Machine) -> None:
+    """A queue gives all jobs to one of its consumers."""
+    workers.compete(stage, node, {"x-single-active-consumer": True})
+
+
 PLANTS = {it.event.name: it for it in [
     Plant(guarantees.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
     Plant(guarantees.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
@@ -136,4 +141,5 @@ PLANTS = {it.event.name: it for it in [
     Plant(guarantees.AGREES, ("kafka-group", "share-group", "mqtt-qos1", "mqtt-share", "amqp091"), ("has received",),
           Event("miscount", "", miscount, counts_backlogs=True)),
     Plant(guarantees.KEEPS_ID, ("amqp091",), ("changed",), Event("new-id", "", republish)),
+    Plant(guarantees.EVEN, ("amqp091",), ("unevenly",), Event("favourite", "", favour, has_workers=True)),
 ]}

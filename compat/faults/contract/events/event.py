@@ -27,6 +27,8 @@ class Event(NamedTuple):
     prepare: Callable[[Stage], None] | None = None
     # Whether rule 8 applies.
     counts_backlogs: bool = False
+    # Whether rule 10 applies.
+    has_workers: bool = False
 
     @property
     def needs_own_cluster(self) -> bool:

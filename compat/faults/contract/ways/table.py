@@ -109,6 +109,25 @@ BULK = Way("bulk", "kafka", "librdkafka", "kafka.Bulk", "too large", progress_in
 # The protocol of `examples/lines`, which only that program serves.
 LINES, LINES_PORT = Way("lines", "lines", "a socket", "lines.Lines", "too large", progress_in=(OFFSETS,), is_ordered=True), 7000
 
+
+class Crew(NamedTuple):
+    """A kind of consumers that compete for messages, and the way whose cell has their verdict. `crew.py` has their clients."""
+
+    kind: str
+    way: str
+
+    @property
+    def jobs(self) -> str:
+        """The name of their topic, queue and group."""
+        return f"jobs-{self.kind}"
+
+
+CREWS = {it.kind: it for it in [
+    *(Crew(way, way) for way in ("share-group", "mqtt-share", "amqp091", "amqp10", "stomp")),
+    Crew("rocketmq-push", "rocketmq"), Crew("rocketmq-simple", "rocketmq"),
+    Crew("nats-plain", "stored-event"), Crew("nats-stored", "stored-event"),
+]}
+
 # Topics refuse larger batches.
 MESSAGE_BYTES_MAX = 30_000
 # Every other message has this lifetime, where the protocol has one. A clock that is two minutes off would end it at once.
