@@ -31,6 +31,7 @@ mod scan;
 mod stats;
 mod store;
 mod table;
+mod waiting_line;
 
 // Front ends use the types of the state machine.
 pub use self::amqp_queues::progress_names;

@@ -27,6 +27,7 @@ use super::consumer::{QueueConsumer, SettleError, TooManyQueues};
 use super::fetch::isolation_of;
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
+use super::waiting_line::WaitingLines;
 use replicas::entries::{Entry, RecordWindow};
 use replicas::error::{PartitionError, PartitionReadError};
 use replicas::read::{Isolation, wait_for_records};
@@ -37,6 +38,10 @@ const READS_MAX: usize = 32;
 /// How long a lease waits for a download from tiered storage. A front end gives a leader two
 /// seconds for its response.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
+
+/// How often the first waiting consumer looks for changes that wake nobody: a partition that this
+/// node has begun to lead, or new settings of the group.
+const RECHECK_PERIOD: Duration = Duration::from_secs(2);
 
 /// A response takes no further record once it has this size.
 pub const LEASE_RESPONSE_BYTES: usize = 1 << 20;
@@ -64,6 +69,7 @@ pub struct LeaseSubscription {
     cache_permits: Arc<Semaphore>,
     /// A queue wakes only one task of a consumer. That task wakes the others here.
     wakeup: Notify,
+    waiting_lines: WaitingLines,
     idle_sweeps: AtomicU32,
 }
 
@@ -151,6 +157,7 @@ impl Leases {
                 topic,
                 cache_permits: self.cache_permits.clone(),
                 wakeup: Notify::new(),
+                waiting_lines: WaitingLines::default(),
                 idle_sweeps: 0.into(),
             })
         });
@@ -177,6 +184,7 @@ impl Leases {
             self.subscriptions.lock().retain(|_, subscription| {
                 // Forces a write, which stores new leases and detects a reset of the queue.
                 subscription.consumer.verify_queues();
+                subscription.waiting_lines.remove_empty();
                 subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
             });
         }
@@ -261,10 +269,11 @@ impl LeaseSubscription {
         // would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self
+            let outcome = self
                 .try_lease(partitions, order, lease, records_max, selector)
-                .await
-            {
+                .await;
+            self.waiting_lines.end_turn(partitions);
+            match outcome {
                 Err(error)
                     if error.is_waiting_for_bucket() && started.elapsed() < DOWNLOAD_WAIT =>
                 {
@@ -389,8 +398,18 @@ impl LeaseSubscription {
         Ok(leased)
     }
 
-    /// Waits until one of the partitions may have a record to lease.
+    /// Waits until one of the partitions may have a record to lease, and it is the caller's turn.
+    /// The caller then leases from the same partitions, which lets the next consumer look.
     pub async fn wait(&self, partitions: &[i32]) {
+        let records_available = async {
+            let wait = || self.wait_for_leasable_record(partitions);
+            while env::clock::timeout(RECHECK_PERIOD, wait()).await.is_none() {}
+        };
+        let line = self.waiting_lines.line_for(partitions);
+        line.wait_for_turn(records_available).await;
+    }
+
+    async fn wait_for_leasable_record(&self, partitions: &[i32]) {
         loop {
             // Registered before the check, so that no wakeup is missed.
             let mut woken_by_other_task = pin!(self.wakeup.notified());
