@@ -392,6 +392,11 @@ impl Quorum {
         self.inner.node.published.image()
     }
 
+    /// Returns when the newest image has at least this version.
+    pub async fn wait_for_image(&self, version: u64) {
+        self.inner.node.published.wait_for_version(version).await;
+    }
+
     /// Returns a stream of all changes from now on.
     #[must_use]
     pub fn watch(&self) -> Watch {

@@ -160,6 +160,16 @@ impl Gateway {
         self.broker.image()
     }
 
+    /// Waits until the metadata of a topic differs from `topic`, for example in a leader.
+    pub async fn wait_for_topic_change(&self, topic: &Arc<TopicImage>) {
+        let is_unchanged = || {
+            let image = self.image();
+            let current = image.topic_by_id(topic.id);
+            current.is_some_and(|current| Arc::ptr_eq(current, topic))
+        };
+        self.router.wait_for_metadata_while(is_unchanged).await;
+    }
+
     /// Authenticates and authorizes callers.
     #[must_use]
     pub fn guard(&self) -> &Arc<SecurityGuard> {

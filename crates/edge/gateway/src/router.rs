@@ -17,7 +17,8 @@ use crate::stored::TopicAndPartition;
 
 /// The first backoff before a retry. Each further one is twice as long.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// The longest backoff before a retry. A request in flight also checks this often for a new leader.
+/// The longest backoff before a retry. A request in flight also checks at most this often for a new
+/// leader.
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// A [`Request`] whose handler can fail with the gateway's errors.
@@ -313,29 +314,51 @@ impl Router {
         // has ended.
         let validity = self.link().validity_in(epoch, deadline.saturating_sub(now));
         let mut response = pin!(self.link().send(leader, request, validity));
-        let mut leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(now));
-        loop {
-            match timeout(leader_check_interval, &mut response).await {
-                Some(Ok(outcome)) => return outcome,
-                Some(Err(CallError::OutcomeUnknown(link::FailureCause::Aborted(
-                    Rejection::Expired,
-                )))) => {
-                    return Err(timeout_error());
+        // Most responses come before the leader is worth watching.
+        let first_wait = BACKOFF_MAX.min(deadline.saturating_sub(now));
+        let mut outcome = timeout(first_wait, &mut response).await;
+        while outcome.is_none() && self.now() < deadline {
+            let is_same_leader = || self.current_leader(topic_partition).ok() == Some(leader);
+            let time_left = deadline.saturating_sub(self.now());
+            outcome = tokio::select! {
+                biased;
+                outcome = timeout(time_left, &mut response) => outcome,
+                () = Box::pin(self.wait_for_metadata_while(is_same_leader)) => {
+                    self.current_leader(topic_partition)?;
+                    return Err(unavailable("the partition has a new leader"));
                 }
-                Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= deadline => {
-                    return Err(timeout_error());
-                }
-                Some(Err(error)) => return Err(error.into()),
-                None => {
-                    leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(self.now()));
-                }
-            }
+            };
+        }
 
-            if leader_check_interval.is_zero() {
-                return Err(timeout_error());
+        match outcome {
+            Some(Ok(outcome)) => outcome,
+            None
+            | Some(Err(CallError::OutcomeUnknown(link::FailureCause::Aborted(
+                Rejection::Expired,
+            )))) => Err(timeout_error()),
+            Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= deadline => {
+                Err(timeout_error())
             }
-            let is_same_leader = self.current_leader(topic_partition)? == leader;
-            Kind::Unavailable.ensure(is_same_leader, "the partition has a new leader")?;
+            Some(Err(error)) => Err(error.into()),
+        }
+    }
+
+    /// Waits while a condition on this node's metadata holds. It has no timer while the metadata
+    /// stands still, so that waiting consumers cost nothing.
+    pub(crate) async fn wait_for_metadata_while(&self, condition: impl Fn() -> bool) {
+        let quorum = &self.local.node.quorum;
+        loop {
+            // Read before the check, so that no change is missed.
+            let version = quorum.image().version();
+            if !condition() {
+                return;
+            }
+            quorum.wait_for_image(version + 1).await;
+            if !condition() {
+                return;
+            }
+            // Otherwise each of many changes would wake every waiting consumer.
+            sleep(BACKOFF_MAX).await;
         }
     }
 

@@ -2,15 +2,15 @@
 //! topic.
 //!
 //! The handler waits at all leaders at once, but leases at one after the other. So it never holds
-//! messages that it does not deliver.
+//! messages that it does not deliver. A leader wakes its waiting consumers in turn.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::NodeId;
 use broker::access::{Action, QuotaKind};
 use broker::budget::DeliveryReservation;
 use broker::config::ConsumeOrder;
+use broker::{NodeId, TopicImage};
 use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
@@ -28,9 +28,11 @@ use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
 use crate::sessions::table::{AutoRenewedLease, ReceiveAttempt};
 use crate::status::{Code, Result, Status};
 
-/// How long a leader may take for a lease, and how long a wait goes without looking for new
-/// leaders.
+/// How long a leader may take for a lease.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause before a leader that has failed is asked again.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The pause after a wait that ended for nothing.
 const EMPTY_WAKEUP_BACKOFF: Duration = Duration::from_millis(2);
@@ -187,8 +189,10 @@ impl<'a> ValidatedReceive<'a> {
                 .as_ref()
                 .map(|topics| topics.borrow().clone());
             let (id, token) = (&self.request.attempt_id, self.lease_token());
-            let sources = self.partitions_by_leader(lite_topics.as_ref())?.into_iter();
+            let topic = self.call.server.topic(&self.topic)?;
+            let sources = self.partitions_by_leader(&topic, lite_topics.as_ref());
             return Ok(sources
+                .into_iter()
                 .map(|(node, source)| ReceiveAttempt {
                     id: id.clone(),
                     node,
@@ -226,13 +230,17 @@ impl<'a> ValidatedReceive<'a> {
         let mut has_waited = false;
         let mut lite_topics = self.lite_topics.clone();
         let mut reservation = self.call.agent.new_delivery_reservation(&self.topic);
+        let mut ready_leader = None;
         loop {
-            let sources = {
-                let subscribed = lite_topics
-                    .as_mut()
-                    .map(|topics| topics.borrow_and_update().clone());
-                self.partitions_by_leader(subscribed.as_ref())?
-            };
+            let topic = server.topic(&self.topic)?;
+            let subscribed = lite_topics
+                .as_mut()
+                .map(|topics| topics.borrow_and_update().clone());
+            let mut sources = self.partitions_by_leader(&topic, subscribed.as_ref());
+            // The other consumers of that leader wait until this one has used its turn.
+            if self.order != ConsumeOrder::Priority {
+                sources.sort_by_key(|(node, _)| Some(*node) != ready_leader);
+            }
             if let Some(leased) = self.lease_from_leaders(&sources, &mut reservation).await? {
                 return Ok(Some(leased));
             }
@@ -258,30 +266,41 @@ impl<'a> ValidatedReceive<'a> {
             }
             has_waited = true;
 
-            let waits = sources
-                .into_iter()
-                .map(|(node, source)| self.call.agent.wait_for_messages(node, source));
-            let mut waits: FuturesUnordered<_> = waits.collect();
-
-            // A leader that fails is asked again after a while.
-            let any_leader_ready = async {
-                while let Some(outcome) = waits.next().await {
-                    if outcome.is_ok() {
-                        return;
-                    }
-                }
-                sleep(LEADER_TIMEOUT / 10).await;
-            };
-
             let subscription_changed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
-            tokio::select! {
-                _ = timeout(deadline.saturating_sub(server.now()).min(LEADER_TIMEOUT), any_leader_ready) => {}
-                Some(Ok(())) = subscription_changed => {}
-            }
+            ready_leader = tokio::select! {
+                leader = self.wait_at_leaders(sources) => leader,
+                () = server.gateway.wait_for_topic_change(&topic) => None,
+                Some(Ok(())) = subscription_changed => None,
+                () = sleep(deadline.saturating_sub(server.now())) => return Ok(None),
+            };
             if server.now() >= deadline {
                 return Ok(None);
             }
+        }
+    }
+
+    /// Waits until a leader may have messages for this consumer, and returns that leader. Returns
+    /// `None` a while after one has failed, so that it is asked again.
+    async fn wait_at_leaders(&self, sources: Vec<(NodeId, LeaseSource)>) -> Option<NodeId> {
+        let wait_at = async |(node, source)| {
+            if self
+                .call
+                .agent
+                .wait_for_messages(node, source)
+                .await
+                .is_ok()
+            {
+                return Some(node);
+            }
+            sleep(FAILURE_BACKOFF).await;
+            None
+        };
+        let mut waits: FuturesUnordered<_> = sources.into_iter().map(wait_at).collect();
+        match waits.next().await {
+            Some(leader) => leader,
+            // No partition has a leader. An election changes the topic.
+            None => std::future::pending().await,
         }
     }
 
@@ -293,9 +312,9 @@ impl<'a> ValidatedReceive<'a> {
     /// record keys.
     fn partitions_by_leader(
         &self,
+        topic: &TopicImage,
         lite_topics: Option<&LiteTopics>,
-    ) -> Result<Vec<(NodeId, LeaseSource)>> {
-        let topic = self.call.server.topic(&self.topic)?;
+    ) -> Vec<(NodeId, LeaseSource)> {
         let by_priority = self.order == ConsumeOrder::Priority;
         let mut partition_indexes: Vec<i32> = (0..).take(topic.partitions.len()).collect();
         if by_priority {
@@ -332,7 +351,7 @@ impl<'a> ValidatedReceive<'a> {
                 )),
             }
         }
-        Ok(sources)
+        sources
     }
 
     /// Asks one partition leader after the other to lease (lock) messages for this consumer, and
