@@ -43,15 +43,20 @@ impl RoutingTable {
                 .member_counts
                 .entry(pattern.clone())
                 .or_default();
+            let groups_before = groups.len();
             let count = groups.entry(group.clone()).or_default();
-            group_feeds.have_groups_changed |= *count == 0;
             *count = match change {
                 InterestChange::Added => *count + 1,
                 InterestChange::Removed => count.saturating_sub(1),
             };
             if *count == 0 {
                 groups.remove(group);
-                group_feeds.have_groups_changed = true;
+            }
+
+            group_feeds.have_patterns_changed |= groups_before == 0 || groups.is_empty();
+            if groups.len() != groups_before {
+                let changed = group_feeds.changed_groups.entry(pattern.clone());
+                changed.or_default().push(group.clone());
             }
         }
     }
@@ -104,14 +109,23 @@ impl GroupFeeds {
 impl GroupFeed {
     /// Forgets the groups that have ended, and adds the new ones.
     fn set_groups(&self, member_counts: &HashMap<Arc<str>, usize>) {
+        let known = self.progress.lock().all_groups();
+        self.update_groups(known.iter().chain(member_counts.keys()), member_counts);
+    }
+
+    /// Like [`GroupFeed::set_groups`], if only `changed` may have begun or ended.
+    fn update_groups<'a>(
+        &self,
+        changed: impl Iterator<Item = &'a Arc<str>>,
+        member_counts: &HashMap<Arc<str>, usize>,
+    ) {
         let mut progress = self.progress.lock();
-        progress.retain_groups(|group| member_counts.contains_key(group));
-        let groups = &mut progress.groups;
-        if groups.len() < member_counts.len() {
-            for group in member_counts.keys() {
-                groups.entry(group.clone()).or_default();
+        for group in changed {
+            if !member_counts.contains_key(group) {
+                progress.remove_group(group);
+            } else if progress.add_group(group) {
+                self.group_added.notify_one();
             }
-            self.group_added.notify_one();
         }
     }
 }
@@ -134,8 +148,22 @@ impl SubjectRouter {
 
     /// Updates the feeds if a group has begun or ended.
     pub(crate) fn apply_group_changes(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
-        if table.group_feeds.have_groups_changed {
-            self.reconcile_group_feeds(table);
+        let group_feeds = &mut table.group_feeds;
+        if group_feeds.have_patterns_changed {
+            return self.reconcile_group_feeds(table);
+        }
+        if group_feeds.changed_groups.is_empty() {
+            return;
+        }
+
+        let changed_groups = std::mem::take(&mut group_feeds.changed_groups);
+        for dispatched in group_feeds.feeds.values() {
+            let feed = &dispatched.feed.state;
+            if let Some(changed) = changed_groups.get(&feed.source.pattern)
+                && let Some(member_counts) = group_feeds.member_counts.get(&feed.source.pattern)
+            {
+                feed.update_groups(changed.iter(), member_counts);
+            }
         }
     }
 
@@ -144,7 +172,8 @@ impl SubjectRouter {
     pub(crate) fn reconcile_group_feeds(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         let image = self.node().image();
         let group_feeds = &mut table.group_feeds;
-        group_feeds.have_groups_changed = false;
+        group_feeds.have_patterns_changed = false;
+        group_feeds.changed_groups.clear();
         group_feeds
             .member_counts
             .retain(|_, groups| !groups.is_empty());
@@ -172,7 +201,9 @@ impl SubjectRouter {
                 feed.set_groups(member_counts);
                 // The groups are older than this partition, so all its events are theirs.
                 if is_added {
-                    feed.progress.lock().start_new_groups(0);
+                    let mut progress = feed.progress.lock();
+                    let groups = progress.all_groups();
+                    progress.start_groups(&groups, 0);
                 }
 
                 let led_epoch = (metadata.leader == Some(NodeId(self.node_id))).then_some(epoch);
@@ -236,7 +267,7 @@ impl SubjectRouter {
         let table = self.table.read();
         let feed = table.group_feeds.get(request.partition);
         Ok(feed
-            .map(|feed| feed.progress.lock().copies())
+            .map(|feed| feed.progress.lock().copies(&request.groups))
             .unwrap_or_default())
     }
 

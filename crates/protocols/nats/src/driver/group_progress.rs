@@ -4,7 +4,7 @@
 //! names no member, so a subject changes hands at its next offset. Every node's progress is true,
 //! but may be old. Merging therefore keeps the higher offset of each subject.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
@@ -26,6 +26,9 @@ pub(crate) struct PartitionProgress {
     /// collected it, because this node was fenced.
     #[serde(skip)]
     earlier: BTreeMap<Arc<str>, (i32, GroupProgress)>,
+    /// The groups without a head, so that a new group costs no pass over all others.
+    #[serde(skip)]
+    unstarted: BTreeSet<Arc<str>>,
 }
 
 /// The progress of one queue group in one partition.
@@ -67,29 +70,54 @@ impl PartitionProgress {
         }
     }
 
-    /// Forgets the groups for which `has_members` is false.
-    pub(crate) fn retain_groups(&mut self, has_members: impl Fn(&str) -> bool) {
-        self.groups.retain(|group, _| has_members(group));
-        self.earlier.retain(|group, _| has_members(group));
+    /// Adds a group that has not started. Returns false if the group is known.
+    pub(crate) fn add_group(&mut self, group: &Arc<str>) -> bool {
+        let is_new = !self.groups.contains_key(group);
+        if is_new {
+            self.groups.insert(group.clone(), GroupProgress::default());
+            self.unstarted.insert(group.clone());
+        }
+        is_new
     }
 
-    /// What a leader collects of this node: this progress, and the earlier one of each group that
-    /// has not started in this epoch.
-    pub(crate) fn copies(&self) -> Vec<PartitionProgress> {
-        let has_started = |group| {
-            self.groups
-                .get(group)
-                .is_some_and(|now: &GroupProgress| now.head.is_some())
+    pub(crate) fn remove_group(&mut self, group: &str) {
+        self.groups.remove(group);
+        self.earlier.remove(group);
+        self.unstarted.remove(group);
+    }
+
+    pub(crate) fn all_groups(&self) -> Vec<Arc<str>> {
+        self.groups.keys().cloned().collect()
+    }
+
+    pub(crate) fn unstarted_groups(&self) -> Vec<Arc<str>> {
+        self.unstarted.iter().cloned().collect()
+    }
+
+    /// A copy of the current progress of some groups.
+    pub(crate) fn of_groups(&self, groups: &[Arc<str>]) -> PartitionProgress {
+        let copy = |group: &Arc<str>| Some((group.clone(), self.groups.get(group)?.clone()));
+        PartitionProgress {
+            groups: groups.iter().filter_map(copy).collect(),
+            ..PartitionProgress::new(self.epoch)
+        }
+    }
+
+    /// What a leader collects of this node about some groups: their progress, and the earlier one
+    /// of each group that has not started in this epoch.
+    pub(crate) fn copies(&self, groups: &[Arc<str>]) -> Vec<PartitionProgress> {
+        let earlier_copy = |group: &Arc<str>| {
+            let (epoch, progress) = self.earlier.get(group)?;
+            Some(PartitionProgress {
+                groups: BTreeMap::from([(group.clone(), progress.clone())]),
+                ..PartitionProgress::new(*epoch)
+            })
         };
-        let earlier = self
-            .earlier
+        let unstarted = groups
             .iter()
-            .filter(|(group, _)| !has_started(*group));
-        let earlier = earlier.map(|(group, (epoch, progress))| PartitionProgress {
-            groups: BTreeMap::from([(group.clone(), progress.clone())]),
-            ..PartitionProgress::new(*epoch)
-        });
-        earlier.chain([self.clone()]).collect()
+            .filter(|group| self.unstarted.contains(*group));
+        let earlier = unstarted.filter_map(earlier_copy);
+        earlier.chain([self.of_groups(groups)]).collect()
     }
 
     /// Returns whether the leader of `epoch` may change this progress. A newer leader replaces it,
@@ -100,6 +128,7 @@ impl PartitionProgress {
                 let replaced = std::mem::take(progress);
                 if replaced.head.is_some() {
                     self.earlier.insert(group.clone(), (self.epoch, replaced));
+                    self.unstarted.insert(group.clone());
                 }
             }
             self.epoch = epoch;
@@ -109,9 +138,12 @@ impl PartitionProgress {
 
     /// Adds what another node knows about the groups that have members.
     pub(crate) fn merge(&mut self, other: &PartitionProgress) {
-        for (group, progress) in &mut self.groups {
-            if let Some(other_progress) = other.groups.get(group) {
+        for (group, other_progress) in &other.groups {
+            if let Some(progress) = self.groups.get_mut(group) {
                 progress.merge(other_progress);
+                if progress.head.is_some() {
+                    self.unstarted.remove(group);
+                }
             }
         }
     }
@@ -127,14 +159,24 @@ impl PartitionProgress {
     }
 
     pub(crate) fn have_all_started(&self) -> bool {
-        self.groups.values().all(|progress| progress.head.is_some())
+        self.unstarted.is_empty()
     }
 
-    /// Starts each group that has no position yet at `offset`.
-    pub(crate) fn start_new_groups(&mut self, offset: i64) {
-        for progress in self.groups.values_mut() {
-            progress.head.get_or_insert(offset);
+    /// Starts those of the groups that have no position yet at `offset`.
+    pub(crate) fn start_groups(&mut self, groups: &[Arc<str>], offset: i64) {
+        for group in groups {
+            if let Some(progress) = self.groups.get_mut(group) {
+                progress.head.get_or_insert(offset);
+                self.unstarted.remove(group);
+            }
         }
+    }
+
+    /// Whether each group has had exactly the events below `offset`.
+    pub(crate) fn are_all_at(&self, offset: i64) -> bool {
+        self.groups
+            .values()
+            .all(|progress| progress.head == Some(offset) && progress.exceptions.is_empty())
     }
 
     /// Where to read new events. `None` if all groups wait for their members.

@@ -125,8 +125,10 @@ pub(crate) struct FeedProgress {
 pub(crate) struct GroupFeeds {
     /// For each pattern of stored events, the number of members in each group.
     pub member_counts: HashMap<Arc<str>, HashMap<Arc<str>, usize>>,
-    /// Whether a group has begun or ended since the feeds last changed.
-    pub have_groups_changed: bool,
+    /// By pattern, the groups that have begun or ended since the feeds last changed.
+    pub changed_groups: HashMap<Arc<str>, Vec<Arc<str>>>,
+    /// Whether a pattern has got its first group or lost its last one since then.
+    pub have_patterns_changed: bool,
     /// The patterns and topics that had groups when the feeds last changed.
     pub followed_topics: HashSet<(Arc<str>, Arc<str>)>,
     pub feeds: HashMap<PartitionId, DispatchedFeed>,

@@ -5,6 +5,7 @@
 //! two members.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use gateway::{Position, Result, Rpc, StoredRecord, stored, unavailable};
 
 use super::requests::{CollectProgress, OfferEvents, OfferedEvent, Recipient};
 use crate::driver::feeds::FETCH_WAIT;
-use crate::driver::group_progress::{Pass, SubjectKey, stable_hash};
+use crate::driver::group_progress::{PartitionProgress, Pass, SubjectKey, stable_hash};
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::DeliveryKind;
 use crate::driver::signal::Signal;
@@ -44,6 +45,13 @@ pub(super) struct Dispatcher {
     next_backlog_read: Deadline,
     next_share: Deadline,
     has_unshared_progress: bool,
+}
+
+/// The groups whose progress a leader collects.
+#[derive(Clone, Copy)]
+enum GroupSelection {
+    All,
+    Unstarted,
 }
 
 /// The recipients of the events of one read.
@@ -77,7 +85,7 @@ impl Dispatcher {
 
     /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
-        while let Err(error) = self.take_over().await {
+        while let Err(error) = self.start_groups(GroupSelection::All).await {
             log_failure(&error);
             sleep(RETRY_BACKOFF).await;
         }
@@ -91,10 +99,10 @@ impl Dispatcher {
         }
     }
 
-    /// Continues where the groups have stopped, by merging the progress of all nodes. A group that
-    /// no node knows starts at the log end.
+    /// Continues where the selected groups have stopped, by merging the progress of all nodes. A
+    /// group that no node knows starts at the log end. Returns the progress of these groups.
     #[env::boxed]
-    async fn take_over(&mut self) -> Result<()> {
+    async fn start_groups(&self, selection: GroupSelection) -> Result<PartitionProgress> {
         let client = self.router.internal_client().clone();
         let partition = self.feed.source.id;
         // This comes first, so that a new group misses nothing while a node is slow to respond.
@@ -103,6 +111,10 @@ impl Dispatcher {
         self.router.wait_for_remote_interests().await;
 
         let request = CollectProgress {
+            groups: match selection {
+                GroupSelection::All => self.feed.progress.lock().all_groups(),
+                GroupSelection::Unstarted => self.feed.progress.lock().unstarted_groups(),
+            },
             partition,
             epoch: self.epoch,
         };
@@ -110,7 +122,7 @@ impl Dispatcher {
         let calls = nodes.into_iter().map(|node| self.call(node, &request));
         let responses = join_all(Vec::from_iter(calls)).await;
         let mut copies = Vec::from_iter(responses.into_iter().flatten().flatten());
-        copies.extend(self.feed.progress.lock().copies());
+        copies.extend(self.feed.progress.lock().copies(&request.groups));
         for copy in &mut copies {
             if client.latest_valid_epoch(partition, copy.epoch).is_none() {
                 let boundary = client.end_offset_for_epoch(partition, copy.epoch).await?;
@@ -118,26 +130,33 @@ impl Dispatcher {
             }
         }
 
-        {
+        let started = {
             let mut progress = self.feed.progress.lock();
             if !progress.accept_epoch(self.epoch) {
                 return Err(replaced_error());
             }
             copies.iter().for_each(|copy| progress.merge(copy));
-            progress.start_new_groups(log_end);
+            progress.start_groups(&request.groups, log_end);
+            progress.of_groups(&request.groups)
+        };
+        self.send_to_all_nodes(started.clone());
+        Ok(started)
+    }
+
+    /// Starts the groups that are new to this leader, and returns their progress. Such a group may
+    /// be an old one, whose only members are at a node that was fenced.
+    async fn start_new_groups(&self) -> Result<PartitionProgress> {
+        if self.feed.progress.lock().have_all_started() {
+            return Ok(PartitionProgress::new(self.epoch));
         }
-        self.share_progress();
-        Ok(())
+        self.start_groups(GroupSelection::Unstarted).await
     }
 
     /// Starts new groups, and dispatches one read of the backlog and one of new events.
     #[env::boxed]
     async fn step(&mut self) -> Result<()> {
-        let have_all_started = self.feed.progress.lock().have_all_started();
-        if !have_all_started {
-            // The group may be an old one, whose only members are at a node that was fenced.
-            self.take_over().await?;
-        } else if self.next_share.has_passed() {
+        self.start_new_groups().await?;
+        if self.next_share.has_passed() {
             self.share_progress();
         }
 
@@ -160,12 +179,26 @@ impl Dispatcher {
             sleep(max_wait.min(RETRY_PAUSE)).await;
             return Ok(());
         };
-        let chunk = tokio::select! {
-            biased;
-            () = self.feed.group_added.notified() => return Ok(()),
-            chunk = self.read(head, max_wait) => chunk?,
-        };
-        self.dispatch(&chunk).await.map(drop)
+        if let Some(chunk) = self.read_new_events(head, max_wait).await? {
+            self.dispatch(&chunk).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads from `head`, and starts the groups that begin meanwhile. Returns `None` if one of them
+    /// needs another read. Otherwise the read goes on, because planning it looks at all groups.
+    async fn read_new_events(&self, head: i64, max_wait: Duration) -> Result<Option<Chunk>> {
+        let mut read = pin!(self.read(head, max_wait));
+        loop {
+            tokio::select! {
+                biased;
+                chunk = &mut read => return chunk.map(Some),
+                () = self.feed.group_added.notified() => {}
+            }
+            if !self.start_new_groups().await?.are_all_at(head) {
+                return Ok(None);
+            }
+        }
     }
 
     /// Dispatches one read of the backlog, and returns the pause before the next.
@@ -363,14 +396,17 @@ impl Dispatcher {
 
     /// Sends the progress to all nodes, so that it outlives this one.
     fn share_progress(&mut self) {
-        let table = self.router.table.read();
         let progress = self.feed.progress.lock().clone();
-        let signal = Signal::GroupProgress(self.feed.source.id, progress);
-        for node in table.remote_nodes.keys() {
-            self.router.send_control(*node, &signal);
-        }
+        self.send_to_all_nodes(progress);
         self.next_share = Deadline::after(SHARE_PERIOD);
         self.has_unshared_progress = false;
+    }
+
+    fn send_to_all_nodes(&self, progress: PartitionProgress) {
+        let signal = Signal::GroupProgress(self.feed.source.id, progress);
+        for node in self.router.table.read().remote_nodes.keys() {
+            self.router.send_control(*node, &signal);
+        }
     }
 }
 

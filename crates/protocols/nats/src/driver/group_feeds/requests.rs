@@ -35,9 +35,10 @@ pub(super) type Refusals = BTreeMap<u64, i64>;
 
 link::request!(OfferEvents, "events.offer", Conditional, Data => Result<Refusals>);
 
-/// A new leader's request for a node's copy of the progress.
+/// A leader's request for a node's copy of the progress of the groups that it starts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct CollectProgress {
+    pub groups: Vec<Arc<str>>,
     pub partition: PartitionId,
     pub epoch: i32,
 }

@@ -5,11 +5,9 @@ use super::*;
 const GROUP: &str = "workers";
 
 fn started_at(offset: i64) -> PartitionProgress {
-    let mut progress = PartitionProgress {
-        groups: BTreeMap::from([(GROUP.into(), GroupProgress::default())]),
-        ..PartitionProgress::new(0)
-    };
-    progress.start_new_groups(offset);
+    let mut progress = PartitionProgress::new(0);
+    progress.add_group(&GROUP.into());
+    progress.start_groups(&[GROUP.into()], offset);
     progress
 }
 
@@ -112,7 +110,7 @@ fn a_node_hands_over_its_old_progress_until_the_new_leader_has_started_the_group
     let heads = |progress: &PartitionProgress| {
         Vec::from_iter(
             progress
-                .copies()
+                .copies(&[GROUP.into()])
                 .iter()
                 .map(|copy| (copy.epoch, copy.head())),
         )
@@ -124,4 +122,27 @@ fn a_node_hands_over_its_old_progress_until_the_new_leader_has_started_the_group
 
     progress.merge(&started_at(12));
     assert_eq!(heads(&progress), [(2, Some(12))]);
+}
+
+#[test]
+fn a_new_group_starts_without_the_progress_of_the_others() {
+    let [mut leader, mut follower] = [started_at(5), started_at(5)];
+    for progress in [&mut leader, &mut follower] {
+        assert!(progress.add_group(&"new".into()));
+        assert!(!progress.add_group(&GROUP.into()));
+    }
+
+    let new_groups = leader.unstarted_groups();
+    let collected = follower.copies(&new_groups);
+    let collected = collected.iter().flat_map(PartitionProgress::all_groups);
+    assert_eq!(Vec::from_iter(collected), ["new".into()]);
+
+    leader.start_groups(&new_groups, 9);
+    let shared = leader.of_groups(&new_groups);
+    assert!(shared.are_all_at(9) && !leader.are_all_at(9));
+    assert!(leader.have_all_started() && !follower.have_all_started());
+
+    follower.merge(&shared);
+    assert!(follower.have_all_started());
+    assert_eq!(follower.groups, leader.groups);
 }
