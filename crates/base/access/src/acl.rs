@@ -273,6 +273,27 @@ impl Acls {
             .flat_map(members)
     }
 
+    /// The ACLs whose pattern is exactly this resource.
+    pub fn with_literal_pattern(&self, resource: Resource<'_>) -> impl Iterator<Item = &Acl> {
+        let by_name = self.by_pattern.get(&(resource.kind, false));
+        let acls = by_name.and_then(|by_name| by_name.get(resource.name));
+        acls.into_iter().flat_map(members)
+    }
+
+    /// The names whose [literal ACLs](Acls::with_literal_pattern) of this kind differ from those in
+    /// `earlier`. The cost follows the changes, if this set has grown out of that one.
+    #[must_use]
+    pub fn literal_patterns_changed_since(
+        &self,
+        earlier: &Acls,
+        kind: ResourceKind,
+    ) -> Vec<String> {
+        let empty = AclIndex::default();
+        let [now, before] =
+            [self, earlier].map(|acls| acls.by_pattern.get(&(kind, false)).unwrap_or(&empty));
+        now.changed_keys(before).cloned().collect()
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.count
     }

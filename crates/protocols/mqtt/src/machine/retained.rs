@@ -16,7 +16,7 @@ use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
 use super::deletions::RetainedDeletions;
 use super::kept::RetainedMessage;
 use super::message::Message;
-use super::scopes::Scopes;
+use super::scopes::{Scopes, Usage};
 
 /// A page ends after so many messages, bytes, or names that were looked at. The shard is locked
 /// meanwhile.
@@ -76,6 +76,15 @@ pub(super) struct RetainedStore {
     pub reservations: super::promises::Reservations,
 }
 
+/// What an encoded message counts for its scope.
+fn usage_of(mqtt_topic: &str, value: &[u8]) -> Option<Usage> {
+    Some(Usage {
+        // Only the first field of the message is decoded, which is its partition.
+        partition: decode(value)?,
+        bytes: ENTRY_BYTES + mqtt_topic.len() + value.len(),
+    })
+}
+
 fn decode_retained(mqtt_topic: &str, value: &[u8]) -> Option<RetainedMessage> {
     let (retained, topic): (RetainedMessage, _) = decode_with_trailer(value)?;
     Some(RetainedMessage {
@@ -115,11 +124,10 @@ impl RetainedStore {
         if let Some(old) = self.by_name.remove(mqtt_topic) {
             self.bytes -= ENTRY_BYTES + mqtt_topic.len() + old.len();
             let retained = decode::<RetainedMessage>(&old);
-            if let Some((scopes, retained)) = self.scopes.as_mut().zip(retained.as_ref()) {
-                let scope = scopes.scope_of(mqtt_topic, retained.partition);
-                scopes
-                    .bytes
-                    .remove(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + old.len());
+            if let Some(scopes) = &mut self.scopes
+                && let Some(usage) = usage_of(mqtt_topic, &old)
+            {
+                scopes.remove(mqtt_topic, &usage);
             }
             if let Some(expires_ms) = retained.and_then(|retained| retained.message.expires_ms) {
                 self.expiring.cancel(expires_ms, mqtt_topic.into());
@@ -130,11 +138,10 @@ impl RetainedStore {
                 self.expiring.set(expires_ms, mqtt_topic.into());
             }
             self.bytes += ENTRY_BYTES + mqtt_topic.len() + value.len();
-            if let Some(scopes) = &mut self.scopes {
-                let scope = scopes.scope_of(mqtt_topic, retained.partition);
-                scopes
-                    .bytes
-                    .add(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + value.len());
+            if let Some(scopes) = &mut self.scopes
+                && let Some(usage) = usage_of(mqtt_topic, value)
+            {
+                scopes.add(mqtt_topic, &usage);
             }
             self.by_name.insert(mqtt_topic.into(), value.into());
         }
@@ -196,8 +203,7 @@ impl RetainedStore {
     }
 
     /// The bytes of all retained messages in the same scope as `mqtt_topic`, which is the narrowest
-    /// ACL pattern that allows writing it. It counts all scopes first if they are missing or
-    /// outdated.
+    /// ACL pattern that allows writing it. It counts all scopes first if they are missing.
     fn bytes_in_scope(
         &mut self,
         mqtt_topic: &str,
@@ -206,20 +212,16 @@ impl RetainedStore {
     ) -> usize {
         let policy = accounts.policy();
         if let Some(scopes) = &mut self.scopes {
-            let is_still_valid = scopes.update_policy(&policy);
-            if !is_still_valid {
-                self.scopes = None;
-            }
+            scopes.update_policy(&policy, &self.by_name, |mqtt_topic, value| {
+                usage_of(mqtt_topic, value)
+            });
         }
         let scopes = self.scopes.get_or_insert_with(|| {
             let mut scopes = Scopes::new(policy);
             for (mqtt_topic, value) in &self.by_name {
-                // Only the first field of the encoded message is decoded, which is its partition.
-                let scope = decode(value).map(|partition| scopes.scope_of(mqtt_topic, partition));
-                scopes.bytes.add(
-                    scope.as_deref(),
-                    ENTRY_BYTES + mqtt_topic.len() + value.len(),
-                );
+                if let Some(usage) = usage_of(mqtt_topic, value) {
+                    scopes.add(mqtt_topic, &usage);
+                }
             }
             scopes
         });

@@ -4,11 +4,12 @@
 //! lets somebody write it, and for each user apart if that ACL has `%u`. Without such an ACL, it
 //! counts for its topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use broker::access::share::UsageByOwner;
-use broker::access::{Action, Policy};
+use broker::access::{Action, Policy, Resource, ResourceKind};
 use gateway::PartitionId;
 use names::FilterTrie;
 
@@ -16,56 +17,137 @@ use names::FilterTrie;
 #[derive(Debug)]
 pub(super) struct Scopes {
     policy: Arc<Policy>,
-    patterns: BTreeSet<String>,
     /// The patterns by their filters, which have `+` for each placeholder.
-    by_filter: FilterTrie<Vec<String>>,
+    by_filter: FilterTrie<BTreeSet<String>>,
     pub bytes: UsageByOwner,
 }
 
-/// The MQTT topic patterns of all ACLs that allow writing.
-fn write_patterns(policy: &Policy) -> BTreeSet<String> {
-    let write_acls = policy.acls().iter().filter(|acl| {
-        acl.allows && !acl.is_prefix && matches!(acl.action, Action::Write | Action::All)
+/// What the scopes need to know of a retained message.
+pub(super) struct Usage {
+    pub partition: PartitionId,
+    pub bytes: usize,
+}
+
+/// An MQTT topic pattern that has become a scope, or is none any more.
+struct PatternChange {
+    pattern: String,
+    is_scope: bool,
+}
+
+/// Whether an ACL with exactly this pattern lets somebody write.
+fn allows_writing(policy: &Policy, pattern: Resource<'_>) -> bool {
+    let mut acls = policy.acls().with_literal_pattern(pattern);
+    acls.any(|acl| acl.allows && matches!(acl.action, Action::Write | Action::All))
+}
+
+/// The scopes that only one of two policies has.
+fn pattern_changes(earlier: &Policy, later: &Policy) -> Vec<PatternChange> {
+    let acls = later.acls();
+    let mut changes = Vec::new();
+    for name in acls.literal_patterns_changed_since(earlier.acls(), ResourceKind::Topic) {
+        let resource = Resource::topic(&name);
+        let is_scope = allows_writing(later, resource);
+        if let Some(pattern) = resource.mqtt_filter()
+            && names::is_valid_filter(pattern)
+            && is_scope != allows_writing(earlier, resource)
+        {
+            let pattern = pattern.to_owned();
+            changes.push(PatternChange { pattern, is_scope });
+        }
+    }
+    changes
+}
+
+/// The filter of a pattern. `%u` (user) and `%c` (client id) match any level.
+fn filter_of(pattern: &str) -> String {
+    let levels = pattern.split('/').map(|level| match level {
+        "%u" | "%c" => "+",
+        _ => level,
     });
-    write_acls
-        .filter_map(|acl| acl.mqtt_filter())
-        .filter(|pattern| names::is_valid_filter(pattern))
-        .map(str::to_owned)
-        .collect()
+    Vec::from_iter(levels).join("/")
+}
+
+/// Beginnings of the MQTT topics that the changed patterns can match. None begins with another.
+fn affected_prefixes(changes: &[PatternChange]) -> Vec<String> {
+    let literal_levels = |change: &PatternChange| {
+        let levels = change.pattern.split('/');
+        let literal = levels.take_while(|level| !matches!(*level, "+" | "#" | "%u" | "%c"));
+        Vec::from_iter(literal).join("/")
+    };
+    let mut prefixes = Vec::from_iter(changes.iter().map(literal_levels));
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
+    prefixes
 }
 
 impl Scopes {
     /// Builds the quota scopes for retained messages, one for each ACL pattern that allows writing,
-    /// with no bytes counted yet. `%u` (user) and `%c` (client id) match any level.
+    /// with no bytes counted yet.
     pub fn new(policy: Arc<Policy>) -> Scopes {
-        let patterns = write_patterns(&policy);
-        let mut by_filter = FilterTrie::<Vec<String>>::default();
-        for pattern in &patterns {
-            let levels = pattern.split('/').map(|level| {
-                if matches!(level, "%u" | "%c") {
-                    "+"
-                } else {
-                    level
-                }
-            });
-            let filter = Vec::from_iter(levels).join("/");
-            by_filter.update(&filter, |patterns| {
-                patterns.get_or_insert_default().push(pattern.clone());
-            });
-        }
-        Scopes {
+        let changes = pattern_changes(&Policy::default(), &policy);
+        let mut scopes = Scopes {
             policy,
-            patterns,
-            by_filter,
+            by_filter: FilterTrie::default(),
             bytes: UsageByOwner::default(),
+        };
+        scopes.apply(changes);
+        scopes
+    }
+
+    pub fn add(&mut self, mqtt_topic: &str, usage: &Usage) {
+        let scope = self.scope_of(mqtt_topic, usage.partition);
+        self.bytes.add(Some(&scope), usage.bytes);
+    }
+
+    pub fn remove(&mut self, mqtt_topic: &str, usage: &Usage) {
+        let scope = self.scope_of(mqtt_topic, usage.partition);
+        self.bytes.remove(Some(&scope), usage.bytes);
+    }
+
+    /// Switches to a newer policy. Of `messages`, which are all counted, it looks only at those
+    /// that a changed pattern can match.
+    pub fn update_policy<M>(
+        &mut self,
+        policy: &Arc<Policy>,
+        messages: &BTreeMap<Box<str>, M>,
+        usage_of: impl Fn(&str, &M) -> Option<Usage>,
+    ) {
+        let previous = std::mem::replace(&mut self.policy, policy.clone());
+        let changes = pattern_changes(&previous, policy);
+
+        let mut affected = Vec::new();
+        for prefix in affected_prefixes(&changes) {
+            let from_prefix = (Bound::Included(prefix.as_str()), Bound::Unbounded);
+            let candidates = messages.range::<str, _>(from_prefix);
+            for (mqtt_topic, message) in candidates {
+                if !mqtt_topic.starts_with(&prefix) {
+                    break;
+                }
+                affected.extend(usage_of(mqtt_topic, message).map(|usage| (mqtt_topic, usage)));
+            }
+        }
+
+        for (mqtt_topic, usage) in &affected {
+            self.remove(mqtt_topic, usage);
+        }
+        self.apply(changes);
+        for (mqtt_topic, usage) in &affected {
+            self.add(mqtt_topic, usage);
         }
     }
 
-    /// Switches to a newer policy. Returns false if that one defines other scopes, so that the
-    /// bytes have to be counted again.
-    pub fn update_policy(&mut self, policy: &Arc<Policy>) -> bool {
-        let previous = std::mem::replace(&mut self.policy, policy.clone());
-        std::ptr::eq(previous.acls(), policy.acls()) || write_patterns(policy) == self.patterns
+    fn apply(&mut self, changes: Vec<PatternChange>) {
+        for PatternChange { pattern, is_scope } in changes {
+            self.by_filter.update(&filter_of(&pattern), |slot| {
+                let patterns = slot.get_or_insert_default();
+                if is_scope {
+                    patterns.insert(pattern);
+                } else {
+                    patterns.remove(&pattern);
+                }
+                slot.take_if(|patterns| patterns.is_empty());
+            });
+        }
     }
 
     /// The quota scope of a retained message: the narrowest ACL pattern that matches its MQTT
@@ -84,7 +166,11 @@ impl Scopes {
         self.by_filter
             .for_each_match(mqtt_topic, &mut |patterns| matching.extend(patterns));
 
-        let Some(pattern) = matching.into_iter().max_by_key(narrowness) else {
+        // The text breaks a tie, so that a scope does not depend on the order of the changes.
+        let narrowest = matching
+            .into_iter()
+            .max_by_key(|pattern| (narrowness(pattern), *pattern));
+        let Some(pattern) = narrowest else {
             // The leading `#` keeps this apart from all patterns, because no filter goes on after
             // `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
@@ -98,3 +184,6 @@ impl Scopes {
         Vec::from_iter(resolved_levels).join("/")
     }
 }
+
+#[cfg(test)]
+mod tests;
