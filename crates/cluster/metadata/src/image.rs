@@ -156,8 +156,14 @@ impl Image {
             .filter_map(|(_, id)| self.topics.get(id))
     }
 
-    /// All topics, sorted by id. Changes in this order are replayed fastest.
-    pub(crate) fn topics_by_id(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
+    /// The names of all topics in their order, each with its id. Unlike [`Image::topics`], this
+    /// looks no topic up.
+    pub fn topic_names_and_ids(&self) -> impl Iterator<Item = (&str, TopicId)> {
+        self.topic_ids.iter().map(|(name, id)| (&**name, *id))
+    }
+
+    /// All topics, sorted by id. That is the fastest order to visit them, and to replay changes.
+    pub fn topics_by_id(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
         self.topics.iter().map(|(_, topic)| topic)
     }
 

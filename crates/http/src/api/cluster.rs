@@ -110,7 +110,7 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
     let image = gateway.image();
     let health = gateway.cluster_health();
     let partition_counts: Vec<_> = image
-        .topics()
+        .topics_by_id()
         .filter(|topic| !topic.internal)
         .map(|topic| topic.partitions.len())
         .collect();

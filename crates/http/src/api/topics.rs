@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use broker::{CreateTopic, NodeId, TopicImage, is_internal};
+use broker::{CreateTopic, NodeId, TopicId, TopicImage, is_internal};
 use monitor::TopicStats;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,7 +129,10 @@ pub(crate) async fn list_topics(
     call: Call,
     Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
-    topic_page(&call, &query, &|topic| query.internal || !topic.internal).await
+    topic_page(&call, &query, &|name, _| {
+        query.internal || !is_internal(name)
+    })
+    .await
 }
 
 /// Lists the dead-letter topics, including those of the AMQP queues that get dead letters.
@@ -138,11 +141,11 @@ pub(crate) async fn list_dead_letter_topics(
     Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
     let amqp_dead_letter_queues = call.agent.dead_letter_queue_topics();
-    let is_dead_letter_topic = |topic: &TopicImage| {
-        amqp_dead_letter_queues.contains(&*topic.name)
+    let is_dead_letter_topic = |name: &str, id| {
+        amqp_dead_letter_queues.contains(name)
             || call
                 .gateway()
-                .topic_config(topic.id)
+                .topic_config(id)
                 .is_some_and(|config| config.dead_letter_enabled)
     };
     topic_page(&call, &query, &is_dead_letter_topic).await
@@ -153,15 +156,30 @@ pub(crate) async fn list_dead_letter_topics(
 async fn topic_page(
     call: &Call,
     query: &TopicListQuery,
-    is_included: &(dyn Fn(&TopicImage) -> bool + Sync),
+    is_included: &(dyn Fn(&str, TopicId) -> bool + Sync),
 ) -> Result<Json<Page<Topic>>> {
     let stats = call.gateway().stats_collector().cluster_stats().await;
     let image = call.gateway().image();
     let matches_name = page::name_matcher(&query.q);
-    let topics = image.topics().filter(|topic| {
-        matches_name(&topic.name) && is_included(topic) && call.can_describe_topic(&topic.name)
+    let selected = image.topic_names_and_ids().filter(|&(name, id)| {
+        matches_name(name) && is_included(name, id) && call.can_describe_topic(name)
     });
-    let mut topics: Vec<_> = topics.map(|topic| (topic, stats.topic(topic.id))).collect();
+    let ids = Vec::from_iter(selected.map(|(_, id)| id));
+    let look_up = |id: TopicId| {
+        let topic = image.topic_by_id(id).expect("each name has its topic");
+        (topic, stats.topic(id))
+    };
+
+    // The names are in order already, so only the topics of the page are looked up.
+    if query.sort.as_deref().is_none_or(|field| field == "name") {
+        let summary_of = |id: &TopicId| {
+            let (topic, topic_stats) = look_up(*id);
+            topic_summary(topic, topic_stats)
+        };
+        return Page::build(&stats, &ids, query.offset, query.limit, summary_of).map(Json);
+    }
+
+    let mut topics = Vec::from_iter(ids.into_iter().map(look_up));
     page::sort(
         &mut topics,
         query.sort.as_deref(),

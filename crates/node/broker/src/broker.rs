@@ -224,6 +224,7 @@ impl Broker {
             replicas: replicas.clone(),
             tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
             down_since: Mutex::default(),
+            partition_problems: Mutex::default(),
             start_snapshot,
         });
         Broker {

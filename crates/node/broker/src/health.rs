@@ -57,6 +57,13 @@ pub struct HealthProblem {
     pub command: Option<String>,
 }
 
+/// The problems of partitions that follow from one version of the metadata.
+#[derive(Debug, Default)]
+pub(crate) struct PartitionProblems {
+    metadata_version: Option<u64>,
+    problems: Vec<HealthProblem>,
+}
+
 impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.summary, self.fix)?;
@@ -101,7 +108,9 @@ impl Cluster {
         health.problems.extend(self.slow_node_problems(&image));
         if health.has_majority {
             // Without a majority, the image may be long out of date.
-            health.problems.extend(partition_problems(&image));
+            health
+                .problems
+                .extend(self.cached_partition_problems(&image));
             health.problems.extend(disk_problems(
                 &image,
                 self.has_unhealthy_disk().then_some(self.node.id),
@@ -125,6 +134,18 @@ impl Cluster {
             ));
         }
         health
+    }
+
+    /// Finding them visits every partition, and each health check and console page asks for them.
+    fn cached_partition_problems(&self, image: &Image) -> Vec<HealthProblem> {
+        let mut cached = self.partition_problems.lock();
+        if cached.metadata_version != Some(image.version()) {
+            *cached = PartitionProblems {
+                metadata_version: Some(image.version()),
+                problems: partition_problems(image),
+            };
+        }
+        cached.problems.clone()
     }
 
     fn has_unhealthy_disk(&self) -> bool {
@@ -382,7 +403,7 @@ impl LeaderlessPartitions {
     fn from_image(image: &Image) -> LeaderlessPartitions {
         let mut leaderless = LeaderlessPartitions::default();
         for partition in image
-            .topics()
+            .topics_by_id()
             .flat_map(|topic| &topic.partitions)
             .filter(|partition| partition.leader.is_none())
         {
@@ -427,14 +448,14 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
         awaited_nodes,
         unrecoverable_count,
     } = LeaderlessPartitions::from_image(image);
-    let partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let partitions = image.topics_by_id().flat_map(|topic| &topic.partitions);
     let single_copy_count = partitions
         .filter(|partition| partition.replicas.len() > 1 && partition.isr_and_elr().count() == 1)
         .count();
 
     let recover_command = Some("walser topic recover");
     let mut problems = Vec::new();
-    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let mut partitions = image.topics_by_id().flat_map(|topic| &topic.partitions);
     let is_after_crash = partitions
         .any(|partition| partition.leader.is_none() && image.lacks_second_replica(partition));
 

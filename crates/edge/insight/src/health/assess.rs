@@ -308,6 +308,9 @@ fn check_dead_letters(
     }: CheckInput<'_>,
     findings: &mut Findings,
 ) {
+    if cluster_stats.total.open_dead_letters.unwrap_or(0) == 0 {
+        return;
+    }
     for topic in cluster_stats.image.topics() {
         if let Some(count @ 1..) = cluster_stats.topic(topic.id).open_dead_letters
             && agent.is_allowed(Action::Describe, Resource::topic(&topic.name))
