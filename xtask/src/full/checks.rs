@@ -384,6 +384,12 @@ const STEPS: &[&Step] = &[
         run: || crate::bench::run(&split_args("--counts")),
     },
     &Step {
+        name: "growth",
+        description: "the cost of each operation at a usual size and at ten times that",
+        required_programs: &[&PYTHON],
+        run: || crate::python::build_and_run("bench/scripts/growth/run.py", &[], &[]),
+    },
+    &Step {
         name: "trials",
         description: "crashes and faults of simulated disks",
         required_programs: &[],

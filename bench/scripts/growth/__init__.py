@@ -1,0 +1,1 @@
+"""The benchmark of growth: what each operation costs at a usual size, and at a larger one."""

@@ -1,0 +1,1 @@
+"""The tables of scenes, one for each part of the broker."""
