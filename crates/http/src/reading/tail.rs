@@ -25,7 +25,8 @@ use crate::error::{Code, Error, Result, internal};
 use crate::response::json_text;
 
 const FETCH_BYTES: i32 = 256 << 10;
-const FETCH_WAIT_MS: i32 = 2000;
+/// An idle stream renews its fetches this seldom. A change of leaders cancels them.
+const FETCH_WAIT_MS: i32 = 10_000;
 
 /// The most bytes of records in one step.
 const STEP_BYTES: usize = 256 << 10;
@@ -77,6 +78,8 @@ pub(crate) struct TopicTail {
     epochs: LeaderEpochs,
     fetches: JoinSet<FetchOutcome>,
     leaders_in_flight: BTreeSet<NodeId>,
+    /// The leader of each partition when those fetches began.
+    leaders: Vec<Option<NodeId>>,
     chunks: Vec<FetchedChunk>,
     /// The monotonic time at which the current second of the rate limit ends.
     second_ends_at: Duration,
@@ -96,6 +99,7 @@ impl TopicTail {
             epochs,
             fetches: JoinSet::new(),
             leaders_in_flight: BTreeSet::new(),
+            leaders: Vec::new(),
             chunks: Vec::new(),
             second_ends_at: Duration::ZERO,
             sent_in_second: 0,
@@ -180,6 +184,13 @@ impl TopicTail {
         }
 
         let topic = call.gateway().topic_by_id(reader.topic.id)?;
+        let leaders = || topic.partitions.iter().map(|partition| partition.leader);
+        if !leaders().eq(self.leaders.iter().copied()) {
+            // A fetch in flight lacks the partitions that its leader has got since.
+            (self.fetches, self.leaders_in_flight) = Default::default();
+            self.leaders = leaders().collect();
+        }
+
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for partition_index in cursor::partition_indexes(&topic, *only_partition)? {
             // A partition that was added after the stream began is read from its start.
