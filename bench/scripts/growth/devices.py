@@ -195,9 +195,14 @@ class Fleet:
             for device, connection in connections.items():
                 try:
                     converse(device, connection)
-                    connection.socket.sendall(DISCONNECT)
+                except BlockingIOError:
+                    raise RuntimeError(f"device {device} has waited for {PATIENCE_SECONDS} seconds in vain") from None
                 except OSError as error:
                     failures[device] = error
+                    continue
+                # The device has all that it came for, so it does not return after a failure.
+                with suppress(OSError):
+                    connection.socket.sendall(DISCONNECT)
 
             for device in connections.keys() - failures.keys():
                 connections[device].wait_for_end()

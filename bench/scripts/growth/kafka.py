@@ -3,11 +3,12 @@
 import itertools
 import struct
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 from faults.bounds.frames import sized, varint
 from faults.crash import wire
-from growth.node import PATIENCE_SECONDS, Node
+from growth.node import PARALLEL_REQUESTS, PATIENCE_SECONDS, Node
 
 METADATA, OFFSET_COMMIT, LIST_GROUPS, CREATE_TOPICS, DESCRIBE_ACLS, CREATE_ACLS, ALTER_QUOTAS, ALTER_SCRAM = 3, 8, 16, 19, 29, 30, 49, 51
 ENTRIES_PER_REQUEST = 500
@@ -49,7 +50,9 @@ def create_topics(node: Node, names: Iterable[str], partitions: int) -> None:
 def commit(node: Node, groups: Iterable[str], topic: str) -> None:
     """Each group commits offset 0 of the topic's first partition."""
     offsets = array([sized(topic, 2) + array([struct.pack(">iq", 0, 0) + NULL_STRING])])
-    ask(node, OFFSET_COMMIT, 2, (sized(group, 2) + struct.pack(">ihq", -1, 0, -1) + offsets for group in groups))
+    commits = [sized(group, 2) + struct.pack(">ihq", -1, 0, -1) + offsets for group in groups]
+    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
+        list(pool.map(lambda first: ask(node, OFFSET_COMMIT, 2, commits[first::PARALLEL_REQUESTS]), range(PARALLEL_REQUESTS)))
 
 
 def allow_reading(node: Node, names: Iterable[str]) -> None:

@@ -14,6 +14,8 @@ from growth.scenes import amqp, mqtt
 
 # Longer than the periods of the node's own timers, and shorter than a long poll.
 IDLE_SECONDS = 10
+# Only the large size has a goal.
+USUAL_SIZE_SECONDS = 2
 # No reply tells that a long poll has begun. The node is done with them once it is quiet for a step, or after all steps.
 SETTLE_STEPS, SETTLE_STEP_SECONDS, QUIET_CPU_SECONDS = 10, 0.5, 0.01
 # 2 % of a core.
@@ -48,12 +50,6 @@ def stomp_subscription(number: int) -> bytes:
     return f"SUBSCRIBE\nid:{number}\nack:client\nreceipt:r\ndestination:/amq/queue/{QUEUE}\n\n\0".encode()
 
 
-def wait(_node: Node, _size: int) -> int:
-    """Does nothing."""
-    time.sleep(IDLE_SECONDS)
-    return IDLE_SECONDS
-
-
 def scene(interface: str, usual: int, connect: Callable[[Node, int], None]) -> Scene:
     """The goal is a share of a core, whatever the ratio."""
     def connect_and_settle(node: Node, size: int) -> None:
@@ -63,6 +59,11 @@ def scene(interface: str, usual: int, connect: Callable[[Node, int], None]) -> S
             time.sleep(SETTLE_STEP_SECONDS)
             if node.cpu_seconds() - before < QUIET_CPU_SECONDS:
                 break
+
+    def wait(_node: Node, size: int) -> int:
+        seconds = IDLE_SECONDS if size > usual else USUAL_SIZE_SECONDS
+        time.sleep(seconds)
+        return seconds
 
     idle = Row(interface, "wait", "second", wait, math.inf, IDLE_MICROS_MAX, runs_once=True)
     return Scene(f"idle consumers of {interface}", usual, builds(interface, "subscribe", "consumer", connect_and_settle), [idle],

@@ -92,7 +92,8 @@ FIRST = devices.name_of(0)
 PUBLISH = Row("MQTT", "publish what nobody has subscribed to", "message", publish_unmatched)
 
 SCENES = [
-    Scene("MQTT sessions", 2000, builds("MQTT", "subscribe and leave", "session", lambda node, size: fleet(node, size).register()), [
+    # A page asks each of the eight shards for a whole page. At the usual size, they have that many.
+    Scene("MQTT sessions", 5000, builds("MQTT", "subscribe and leave", "session", lambda node, size: fleet(node, size).register()), [
         PUBLISH, get(f"mqtt/sessions/{FIRST}"), all_pages("mqtt/sessions"), get("/metrics"),
         page("MQTT", "mqtt", "mqtt/sessions?limit=50"), overview(),
         command_listing("mqtt clients --max 1000000"), command(f"mqtt describe {FIRST}"), command("backlog", LINEAR),
