@@ -110,6 +110,7 @@ pub struct Inspector {
     last_metrics_backlogs: Mutex<(Arc<[ReaderBacklog]>, Duration)>,
     /// The first message at or after each partition and offset that was looked up.
     first_message_cache: Mutex<HashMap<(PartitionId, i64), FirstMessage>>,
+    pub(crate) acl_mistakes: Mutex<crate::acl_mistakes::AclMistakes>,
 }
 
 /// A list that is used again until it expires.
@@ -158,6 +159,7 @@ impl Inspector {
             metrics_backlogs: Default::default(),
             last_metrics_backlogs: Default::default(),
             first_message_cache: Default::default(),
+            acl_mistakes: Default::default(),
         }
     }
 

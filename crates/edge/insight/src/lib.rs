@@ -8,6 +8,7 @@
 //! takes no message. [`subscriptions_of`] is no view: it takes messages for the command line.
 
 pub mod access;
+mod acl_mistakes;
 pub mod backlog;
 pub mod connections;
 mod dead_letter_counts;

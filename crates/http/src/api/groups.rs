@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use gateway::CommittedOffsets;
-use monitor::TimeSeries;
+use monitor::{GroupStats, TimeSeries};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -89,51 +89,52 @@ pub(crate) async fn list_groups(
 ) -> Result<Json<Page<Group>>> {
     let stats = call.gateway().stats_collector().cluster_stats().await;
     let matches_name = page::name_matcher(&query.q);
-    let mut groups = Vec::new();
-    for group in stats.groups.iter().filter(|group| {
-        matches_name(&group.name) && call.is_allowed(Action::Describe, Resource::group(&group.name))
-    }) {
-        let topics: Vec<_> = group
-            .topics
-            .iter()
-            .filter(|(topic, _)| call.can_describe_topic(topic))
-            .collect();
-        let has_topic = |name: &str| topics.iter().any(|(topic, _)| **topic == *name);
-        if query.topic.as_deref().is_none_or(has_topic) {
-            let partitions = topics.iter().flat_map(|(_, partitions)| partitions);
-            let lag: i64 = partitions.filter_map(|partition| partition.lag).sum();
-            groups.push((group, lag, topics));
-        }
-    }
+    let is_visible = |topic: &str| call.can_describe_topic(topic);
+    let lag_of = |group: &GroupStats| -> i64 {
+        let topics = group.topics.iter().filter(|(topic, _)| is_visible(topic));
+        let partitions = topics.flat_map(|(_, partitions)| partitions);
+        partitions.filter_map(|partition| partition.lag).sum()
+    };
+    let is_selected = |group: &&GroupStats| {
+        let has_topic = |name: &str| group.topics.iter().any(|(topic, _)| **topic == *name);
+        let topic = query.topic.as_deref();
+        matches_name(&group.name)
+            && topic.is_none_or(|topic| has_topic(topic) && is_visible(topic))
+            && call.is_allowed(Action::Describe, Resource::group(&group.name))
+    };
+
+    // Only a sort by lag needs the lags of the groups on other pages.
+    let sorts_by_lag = query.sort.as_deref().is_some_and(|by| by.ends_with("lag"));
+    let selected = stats.groups.iter().filter(is_selected);
+    let mut groups =
+        Vec::from_iter(selected.map(|group| (group, sorts_by_lag.then(|| lag_of(group)))));
 
     page::sort(
         &mut groups,
         query.sort.as_deref(),
         &[
             ("name", |(a, ..), (b, ..)| a.name.cmp(&b.name)),
-            ("lag", |(_, a_lag, _), (_, b_lag, _)| a_lag.cmp(b_lag)),
+            ("lag", |(_, a_lag), (_, b_lag)| a_lag.cmp(b_lag)),
             ("state", |(a, ..), (b, ..)| a.state.cmp(&b.state)),
         ],
     )?;
 
-    let page = Page::build(
-        &stats,
-        &groups,
-        query.offset,
-        query.limit,
-        |(group, lag, topics)| Group {
+    let page = Page::build(&stats, &groups, query.offset, query.limit, |(group, _)| {
+        Group {
             name: group.name.clone(),
             kind: group.kind.clone(),
             state: group.state.clone(),
-            topics: topics
+            topics: group
+                .topics
                 .iter()
+                .filter(|(topic, _)| is_visible(topic))
                 .take(LISTED_TOPICS_MAX)
                 .map(|(topic, _)| topic.clone())
                 .collect(),
-            lag: *lag,
+            lag: lag_of(group),
             coordinator: group.coordinator,
-        },
-    );
+        }
+    });
     page.map(Json)
 }
 

@@ -22,7 +22,7 @@ pub struct Cluster {
     pub(crate) tiers: Arc<replicas::tiers::Tiers>,
     /// Since when each node has been down, as this node has seen it, on the monotonic clock.
     pub(crate) down_since: parking_lot::Mutex<BTreeMap<NodeId, std::time::Duration>>,
-    pub(crate) partition_problems: parking_lot::Mutex<crate::health::PartitionProblems>,
+    pub(crate) partition_problems: parking_lot::Mutex<crate::health_problem::PartitionProblems>,
     pub(crate) start_snapshot: StartSnapshot,
 }
 

@@ -4,9 +4,7 @@
 //! The log of a waiting node, the health page and `walser cluster status` all show these problems.
 //! They come from memory, and name no topic.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use metadata::{
     DirectoryTrust, Image, Level, NodeId, PeerStatus, Quorum, QuorumStatus, Reachability,
@@ -14,6 +12,8 @@ use metadata::{
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+pub use crate::health_problem::HealthProblem;
+use crate::health_problem::PartitionProblems;
 
 mod slow_nodes;
 mod tiers;
@@ -40,37 +40,6 @@ pub struct ClusterHealth {
     pub services: BTreeMap<i32, metadata::ServiceState>,
     /// What is wrong.
     pub problems: Vec<HealthProblem>,
-}
-
-/// One thing that is wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthProblem {
-    /// The kind of problem.
-    pub id: Cow<'static, str>,
-    /// Whether records cannot be written or read because of it.
-    pub is_critical: bool,
-    /// What is wrong, and what is at risk.
-    pub summary: String,
-    /// What to do.
-    pub fix: Cow<'static, str>,
-    /// The command for that.
-    pub command: Option<String>,
-}
-
-/// The problems of partitions that follow from one version of the metadata.
-#[derive(Debug, Default)]
-pub(crate) struct PartitionProblems {
-    metadata_version: Option<u64>,
-    problems: Vec<HealthProblem>,
-}
-
-impl fmt::Display for HealthProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.summary, self.fix)?;
-        self.command
-            .as_ref()
-            .map_or(Ok(()), |command| write!(f, " Run: {command}"))
-    }
 }
 
 /// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that

@@ -14,6 +14,7 @@ mod complete_at_start;
 mod configs;
 mod disk_probes;
 mod health;
+mod health_problem;
 mod integrity_checks;
 mod membership;
 mod messages;

@@ -5,6 +5,7 @@ use gateway::Agent;
 
 use super::findings::Severity::{Info, Warning};
 use super::findings::{Findings, ProblemKind};
+use crate::inspector::Inspector;
 
 const INEFFECTIVE_DENIAL: ProblemKind = ProblemKind {
     id: "denial_ineffective",
@@ -36,11 +37,11 @@ pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
         _ => true,
     };
 
-    for acl in policy.acls().iter() {
-        if let Some(defect) = acl
-            .find_mistake(&config.security.super_users)
-            .filter(is_mistake)
-        {
+    let inspector = agent.gateway().extension::<Inspector>();
+    let mut acl_mistakes = inspector.acl_mistakes.lock();
+    acl_mistakes.update(&policy, &config.security.super_users);
+    for (acl, defect) in &acl_mistakes.found {
+        if is_mistake(defect) {
             let problem = if acl.allows {
                 INEFFECTIVE_GRANT
             } else {
@@ -49,6 +50,7 @@ pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
             findings.add(problem, format!("The ACL '{acl}' does not work: {defect}."));
         }
     }
+    drop(acl_mistakes);
 
     if !agent.is_allowed(Action::DescribeConfigs, Resource::CLUSTER) {
         return;
