@@ -89,7 +89,7 @@ def listing(path: str) -> Row:
     return each("HTTP", f"`GET {path}`", lambda node: node.web(f"GET {path}"))
 
 
-def all_pages(path: str) -> Row:
+def all_pages(path: str, ratio_max: float = FLAT) -> Row:
     """The requests that return all things, page by page."""
     def work(node: Node, size: int) -> int:
         count = node.read_all_pages(path)
@@ -97,7 +97,7 @@ def all_pages(path: str) -> Row:
             raise RuntimeError(f"{path} lists {count} of {size} entries")
         return count
 
-    return Row("HTTP", f"`GET {path}`, all pages", "entry", work)
+    return Row("HTTP", f"`GET {path}`, all pages", "entry", work, ratio_max)
 
 
 def page(title: str, *paths: str, ratio_max: float = FLAT) -> Row:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from faults.contract import logins
 from growth import devices, kafka
 from growth.node import Node
-from growth.rows import LINEAR, Scene, builds, command, command_listing, each, get, listing, one, overview, page
+from growth.rows import LINEAR, Scene, all_pages, builds, command, command_listing, each, get, listing, one, overview, page
 from growth.scenes import mqtt
 from harness import brokers
 
@@ -50,7 +50,7 @@ SCENES = [
         one("Kafka", "one more quota", lambda node: kafka.set_quotas(node, [node.new_name()])),
     ]),
     Scene("connections", 1000, builds("MQTT", "connect", "connection", lambda node, size: mqtt.hold_clients(node, [b""] * size, devices.CONNACK)), [
-        listing("connections?limit=100000"), page("connections", "connections?limit=50", ratio_max=LINEAR), overview(), get("/metrics", LINEAR),
+        all_pages("connections", LINEAR), page("connections", "connections?limit=50", ratio_max=LINEAR), overview(), get("/metrics", LINEAR),
         command_listing("connection list --max 100000"),
     ], mqtt.publish_unmatched),
 ]
