@@ -4,9 +4,7 @@
 //! The log of a waiting node, the health page and `walser cluster status` all show these problems.
 //! They come from memory, and name no topic.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use metadata::{
     DirectoryTrust, Image, Level, NodeId, PeerStatus, Quorum, QuorumStatus, Reachability,
@@ -14,6 +12,8 @@ use metadata::{
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+pub use crate::health_problem::HealthProblem;
+use crate::health_problem::PartitionProblems;
 
 mod slow_nodes;
 mod tiers;
@@ -40,30 +40,6 @@ pub struct ClusterHealth {
     pub services: BTreeMap<i32, metadata::ServiceState>,
     /// What is wrong.
     pub problems: Vec<HealthProblem>,
-}
-
-/// One thing that is wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthProblem {
-    /// The kind of problem.
-    pub id: Cow<'static, str>,
-    /// Whether records cannot be written or read because of it.
-    pub is_critical: bool,
-    /// What is wrong, and what is at risk.
-    pub summary: String,
-    /// What to do.
-    pub fix: Cow<'static, str>,
-    /// The command for that.
-    pub command: Option<String>,
-}
-
-impl fmt::Display for HealthProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.summary, self.fix)?;
-        self.command
-            .as_ref()
-            .map_or(Ok(()), |command| write!(f, " Run: {command}"))
-    }
 }
 
 /// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that
@@ -101,7 +77,9 @@ impl Cluster {
         health.problems.extend(self.slow_node_problems(&image));
         if health.has_majority {
             // Without a majority, the image may be long out of date.
-            health.problems.extend(partition_problems(&image));
+            health
+                .problems
+                .extend(self.cached_partition_problems(&image));
             health.problems.extend(disk_problems(
                 &image,
                 self.has_unhealthy_disk().then_some(self.node.id),
@@ -125,6 +103,18 @@ impl Cluster {
             ));
         }
         health
+    }
+
+    /// Finding them visits every partition, and each health check and console page asks for them.
+    fn cached_partition_problems(&self, image: &Image) -> Vec<HealthProblem> {
+        let mut cached = self.partition_problems.lock();
+        if cached.metadata_version != Some(image.version()) {
+            *cached = PartitionProblems {
+                metadata_version: Some(image.version()),
+                problems: partition_problems(image),
+            };
+        }
+        cached.problems.clone()
     }
 
     fn has_unhealthy_disk(&self) -> bool {
@@ -382,7 +372,7 @@ impl LeaderlessPartitions {
     fn from_image(image: &Image) -> LeaderlessPartitions {
         let mut leaderless = LeaderlessPartitions::default();
         for partition in image
-            .topics()
+            .topics_by_id()
             .flat_map(|topic| &topic.partitions)
             .filter(|partition| partition.leader.is_none())
         {
@@ -427,14 +417,14 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
         awaited_nodes,
         unrecoverable_count,
     } = LeaderlessPartitions::from_image(image);
-    let partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let partitions = image.topics_by_id().flat_map(|topic| &topic.partitions);
     let single_copy_count = partitions
         .filter(|partition| partition.replicas.len() > 1 && partition.isr_and_elr().count() == 1)
         .count();
 
     let recover_command = Some("walser topic recover");
     let mut problems = Vec::new();
-    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let mut partitions = image.topics_by_id().flat_map(|topic| &topic.partitions);
     let is_after_crash = partitions
         .any(|partition| partition.leader.is_none() && image.lacks_second_replica(partition));
 

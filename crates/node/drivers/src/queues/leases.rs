@@ -30,6 +30,7 @@ use super::fetch::isolation_of;
 use super::leader_queue::LeaderQueue;
 use super::match_pass::{MatchPasses, PassMember};
 use super::table::Queues;
+use super::waiting_line::WaitingLines;
 use replicas::entries::{Entry, RecordWindow};
 use replicas::error::{PartitionError, PartitionReadError};
 use replicas::key_filters::KeyFilters;
@@ -41,6 +42,10 @@ const READS_MAX: usize = 32;
 /// How long a lease waits for a download from tiered storage. A front end gives a leader two
 /// seconds for its response.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
+
+/// How often the first waiting consumer looks for changes that wake nobody: a partition that this
+/// node has begun to lead, or new settings of the group.
+const RECHECK_PERIOD: Duration = Duration::from_secs(2);
 
 /// A response takes no further record once it has this size.
 pub const LEASE_RESPONSE_BYTES: usize = 1 << 20;
@@ -72,6 +77,7 @@ pub struct LeaseSubscription {
     cache_permits: Arc<Semaphore>,
     /// A queue wakes only one task of a consumer. That task wakes the others here.
     wakeup: Notify,
+    waiting_lines: WaitingLines,
     idle_sweeps: AtomicU32,
 }
 
@@ -180,6 +186,7 @@ impl Leases {
                 passes: self.passes.clone(),
                 cache_permits: self.cache_permits.clone(),
                 wakeup: Notify::new(),
+                waiting_lines: WaitingLines::default(),
                 idle_sweeps: 0.into(),
             })
         });
@@ -205,6 +212,7 @@ impl Leases {
             env::clock::sleep(SWEEP_PERIOD).await;
             self.subscriptions.lock().retain(|_, subscription| {
                 subscription.sweep();
+                subscription.waiting_lines.remove_empty();
                 subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
             });
         }
@@ -289,10 +297,11 @@ impl LeaseSubscription {
         // would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self
+            let outcome = self
                 .try_lease(partitions, order, lease, records_max, selector)
-                .await
-            {
+                .await;
+            self.waiting_lines.end_turn(partitions);
+            match outcome {
                 Err(error)
                     if error.is_waiting_for_bucket() && started.elapsed() < DOWNLOAD_WAIT =>
                 {
@@ -417,9 +426,21 @@ impl LeaseSubscription {
         Ok(leased)
     }
 
-    /// Waits until one of the partitions may have a record to lease. A subscription with key
-    /// filters uses [`LeaseSubscription::wait_until_leasable`], which other records do not wake.
+    /// Waits until one of the partitions may have a record to lease, and it is the caller's turn.
+    /// The caller then leases from the same partitions, which lets the next consumer look.
+    ///
+    /// A subscription with key filters uses [`LeaseSubscription::wait_until_leasable`], which other
+    /// records do not wake.
     pub async fn wait(&self, partitions: &[i32]) {
+        let records_available = async {
+            let wait = || self.wait_for_leasable_record(partitions);
+            while env::clock::timeout(RECHECK_PERIOD, wait()).await.is_none() {}
+        };
+        let line = self.waiting_lines.line_for(partitions);
+        line.wait_for_turn(records_available).await;
+    }
+
+    async fn wait_for_leasable_record(&self, partitions: &[i32]) {
         loop {
             // Registered before the check, so that no wakeup is missed.
             let mut woken_by_other_task = pin!(self.wakeup.notified());
