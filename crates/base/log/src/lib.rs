@@ -81,7 +81,7 @@ pub use journal::group::JournalCommit;
 pub use journal::ring::{ZeroFillOutcome, ZeroFillRange};
 pub use keys::lookup::{Direction, KeyLookup};
 pub use keys::select::{Candidates, KeySelection, MemoryRun};
-pub use keys::terms::KeyTerm;
+pub use keys::terms::{INDEXED_SECTION_BYTES_MAX, KeyTerm};
 pub use log::damage::{ScrubError, ScrubReport};
 pub use log::repair::{RangeRepair, RepairOutcome};
 pub use log::{DurableListener, Log};

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coordinators::delay::limits::SECTION_BYTES_MAX;
 use log::{Candidates, DiskWait, KeySelection};
 use records::{Offset, Record};
 use replication::Partition;
@@ -29,8 +30,14 @@ const MATCH_BYTES_MAX: usize = 64 << 10;
 /// A read ends once it has gone through this much, so that it holds its thread for milliseconds.
 const SEARCHED_BYTES_MAX: usize = 4 << 20;
 
-/// A look-up in the index counts as this many searched bytes: a table and a few blocks.
-const LOOKUP_BYTES: usize = 32 << 10;
+/// A read ends once it has scanned this much without an index. Its caller may know where the next
+/// match is, and skip to it.
+const SCANNED_BYTES_MAX: usize = 128 << 10;
+
+/// A look-up in the index counts as this many searched bytes for its table, besides its blocks.
+const LOOKUP_BYTES: usize = 16 << 10;
+
+const _: () = assert!(log::INDEXED_SECTION_BYTES_MAX >= SECTION_BYTES_MAX);
 
 /// Fewer offsets are scanned, which is as fast as a look-up.
 const INDEXED_OFFSETS_MIN: i64 = 8;
@@ -62,6 +69,8 @@ struct Search<'a> {
     /// The matches so far. The search goes on at the end of its offsets.
     found: RecordWindow,
     searched_bytes: usize,
+    /// The part of `searched_bytes` that no index has covered.
+    scanned_bytes: usize,
 }
 
 impl Replicas {
@@ -86,6 +95,7 @@ impl Replicas {
                 remote_keys: &remote_keys,
                 found: RecordWindow::empty_at(from),
                 searched_bytes: 0,
+                scanned_bytes: 0,
             };
             search.run()
         });
@@ -107,7 +117,9 @@ impl Search<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.found.retained_bytes >= MATCH_BYTES_MAX || self.searched_bytes >= SEARCHED_BYTES_MAX
+        self.found.retained_bytes >= MATCH_BYTES_MAX
+            || self.searched_bytes >= SEARCHED_BYTES_MAX
+            || self.scanned_bytes >= SCANNED_BYTES_MAX
     }
 
     /// Extends `found` until it is full, or has reached the end of the readable offsets.
@@ -138,6 +150,10 @@ impl Search<'_> {
                 Candidates::Listed { offsets, end } => self.read_listed(&offsets, end)?,
                 Candidates::Unindexed { end } => self.scan(end)?,
             };
+            // Counted only now, so that each read makes progress.
+            self.searched_bytes += selection
+                .as_ref()
+                .map_or(0, KeySelection::take_searched_bytes);
             if flow.is_break() {
                 break;
             }
@@ -196,9 +212,11 @@ impl Search<'_> {
     /// Reads all batches up to `end`.
     fn scan(&mut self, end: Offset) -> Result<ControlFlow<()>, PartitionReadError> {
         while self.cursor() < end {
+            let searched_before = self.searched_bytes;
             if self.is_full() || self.read_batches(WINDOW_READ_BYTES, |_| true)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
+            self.scanned_bytes += self.searched_bytes - searched_before;
         }
         Ok(ControlFlow::Continue(()))
     }

@@ -1,8 +1,8 @@
 //! The thread that keeps the indexes of keys up to date, on leaders and followers alike.
 //!
 //! It looks only at open logs, so an idle partition costs nothing. The start and [`crate::upkeep`]
-//! open a closed log whose index is due. The thread yields to all other work ([`crate::throttle`]);
-//! a search scans what it has not reached yet.
+//! open a closed log whose index is due. The thread follows the disk's budget ([`crate::throttle`]),
+//! but keeps its priority: each search scans what it has not reached yet, which costs far more.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -61,7 +61,6 @@ pub(crate) fn needs_key_indexing(partition: &Partition) -> bool {
 /// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses
 /// between two passes unless a log has more to do.
 fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
-    env::thread::lower_priority();
     let mut pause = INDEXING_INTERVAL;
     let mut is_first_pass = true;
     while stop.sleep_unless_stopped(pause) {

@@ -4,6 +4,7 @@
 //! The result may have too many offsets, but it lacks no match. The caller reads and compares.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -15,13 +16,20 @@ use super::file::{
     BLOCK_ENTRIES, KeyEntry, RunHeader, RunTable, invalid_data, pack_entry, relative_offset_of,
 };
 use super::runs::IndexRun;
-use super::terms::{CollectedEntries, KeyTerm};
+use super::terms::{CollectedEntries, KeyTerm, TERMS_PER_RECORD_MAX};
 use crate::config::IndexedTerms;
 use crate::index::to_relative_offset;
 use crate::log::Log;
 
 /// One step returns at most this many offsets for each query.
 const HITS_MAX: usize = if cfg!(test) { 5 } else { 512 };
+
+/// One step skips at most this many candidates for each query. Two common terms that rarely meet
+/// would otherwise take it through a whole run.
+const SKIPS_MAX: usize = if cfg!(test) { 3 } else { 16_384 };
+
+/// A run in memory has at most this many entries, of 8 bytes each.
+const MEMORY_ENTRIES_MAX: usize = if cfg!(test) { 2_000 } else { 4 << 20 };
 
 /// A query ignores a term that fills this many times the blocks of its rarest term. Reading those
 /// blocks would cost more than it saves.
@@ -52,13 +60,15 @@ pub struct KeySelection<'a> {
     /// The hashes of each query's terms. No query is empty.
     queries: Vec<Vec<u32>>,
     runs: Vec<IndexRun>,
+    searched_bytes: Cell<usize>,
 }
 
 /// A run in memory, for batches that the log does not have on its disk.
 #[derive(Debug)]
 pub struct MemoryRun {
     offsets: Range<Offset>,
-    terms: IndexedTerms,
+    /// `None` if the batches had too many terms, so that it has no entries.
+    terms: Option<IndexedTerms>,
     entries: Vec<KeyEntry>,
 }
 
@@ -81,6 +91,13 @@ struct TermCursor<'a> {
     last_offset: u32,
     block_index: Option<usize>,
     block: Cow<'a, [KeyEntry]>,
+    searched_bytes: &'a Cell<usize>,
+}
+
+/// The offsets that have all terms of a query, up to `last`.
+struct CommonOffsets {
+    hits: Vec<u32>,
+    last: u32,
 }
 
 impl Log {
@@ -102,11 +119,17 @@ impl Log {
             terms,
             queries,
             runs,
+            searched_bytes: Cell::new(0),
         })
     }
 }
 
 impl KeySelection<'_> {
+    /// How many bytes of blocks and batches it has gone through since the last call.
+    pub fn take_searched_bytes(&self) -> usize {
+        self.searched_bytes.take()
+    }
+
     /// The candidates at the beginning of `offsets`, which must not be empty. A run that cannot be
     /// read is discarded, and its offsets count as unindexed.
     #[must_use]
@@ -141,8 +164,18 @@ impl KeySelection<'_> {
     ) -> MemoryRun {
         let mut collected = CollectedEntries::starting_at(offsets.start);
         for batch in batches {
-            self.log
+            let record_count = batch.header.record_count.unsigned_abs() as usize;
+            if collected.entries.len() + record_count * TERMS_PER_RECORD_MAX > MEMORY_ENTRIES_MAX {
+                return MemoryRun {
+                    offsets,
+                    terms: None,
+                    entries: Vec::new(),
+                };
+            }
+            let bytes = self
+                .log
                 .collect_batch_entries(self.terms, &batch, &mut collected);
+            self.searched_bytes.update(|searched| searched + bytes);
         }
 
         let mut entries = collected.entries;
@@ -150,7 +183,7 @@ impl KeySelection<'_> {
         entries.shrink_to_fit();
         MemoryRun {
             offsets,
-            terms: self.terms,
+            terms: Some(self.terms),
             entries,
         }
     }
@@ -160,7 +193,7 @@ impl KeySelection<'_> {
     pub fn next_candidates_in(&self, run: &MemoryRun, offsets: Range<Offset>) -> Candidates {
         let end = run.offsets.end.min(offsets.end);
         let fits_entries = u32::try_from(run.offsets.end - run.offsets.start).is_ok();
-        if run.terms != self.terms || !fits_entries {
+        if run.terms != Some(self.terms) || !fits_entries {
             return Candidates::Unindexed { end };
         }
         self.list(run, run.offsets.start, offsets.start..end)
@@ -186,12 +219,10 @@ impl KeySelection<'_> {
         let mut last = to_relative_offset(base, offsets.end.plus(-1));
         let mut hits = Vec::new();
         for hashes in &self.queries {
-            let query_hits = find_common_offsets(run, hashes, first..=last)?;
-            // This query may have further hits, so the list ends with its last one.
-            if let Some(last_hit) = query_hits.get(HITS_MAX - 1) {
-                last = *last_hit;
-            }
-            hits.extend(query_hits);
+            let common = find_common_offsets(run, hashes, first..=last, &self.searched_bytes)?;
+            // This query may have further hits, so the list ends where it has stopped.
+            last = common.last;
+            hits.extend(common.hits);
         }
 
         hits.retain(|hit| *hit <= last);
@@ -204,12 +235,14 @@ impl KeySelection<'_> {
     }
 }
 
-/// Finds the first [`HITS_MAX`] of `offsets` that have all the rarer terms among `hashes`.
+/// Finds the first of `offsets` that have all the rarer terms among `hashes`. Stops after
+/// [`HITS_MAX`] hits or [`SKIPS_MAX`] skips.
 fn find_common_offsets(
     run: &dyn EntryBlocks,
     hashes: &[u32],
     offsets: RangeInclusive<u32>,
-) -> io::Result<Vec<u32>> {
+    searched_bytes: &Cell<usize>,
+) -> io::Result<CommonOffsets> {
     let (first, last) = offsets.into_inner();
     let block_count = |hash: u32| {
         run.blocks_with(&(pack_entry(hash, first)..=pack_entry(hash, last)))
@@ -226,6 +259,7 @@ fn find_common_offsets(
             last_offset: last,
             block_index: None,
             block: Cow::Borrowed(&[]),
+            searched_bytes,
         })
         .collect();
     // The rarest term goes first, because it skips the most.
@@ -233,12 +267,14 @@ fn find_common_offsets(
 
     let mut hits = Vec::new();
     let mut candidate = first;
-    'candidates: while hits.len() < HITS_MAX {
+    let mut skips = 0;
+    'candidates: while hits.len() < HITS_MAX && skips < SKIPS_MAX {
         for cursor in &mut cursors {
             match cursor.seek(candidate)? {
-                None => return Ok(hits),
+                None => return Ok(CommonOffsets { hits, last }),
                 Some(next) if next > candidate => {
                     candidate = next;
+                    skips += 1;
                     continue 'candidates;
                 }
                 Some(_) => {}
@@ -247,11 +283,13 @@ fn find_common_offsets(
 
         hits.push(candidate);
         if candidate == last {
-            break;
+            return Ok(CommonOffsets { hits, last });
         }
         candidate += 1;
     }
-    Ok(hits)
+    // Each hit and each skip has moved the candidate past `first`.
+    let last = candidate - 1;
+    Ok(CommonOffsets { hits, last })
 }
 
 impl TermCursor<'_> {
@@ -262,6 +300,8 @@ impl TermCursor<'_> {
             if self.block_index != Some(block_index) {
                 self.block = self.run.block(block_index)?;
                 self.block_index = Some(block_index);
+                let bytes = size_of_val(&*self.block);
+                self.searched_bytes.update(|searched| searched + bytes);
             }
 
             let index = self.block.partition_point(|entry| entry < entries.start());

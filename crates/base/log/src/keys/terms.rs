@@ -13,6 +13,13 @@ use crate::log::Log;
 /// Only the first levels of a key are terms. Each costs an entry for every record.
 const INDEXED_LEVELS_MAX: usize = 16;
 
+/// The key, and its levels.
+pub(super) const TERMS_PER_RECORD_MAX: usize = 1 + INDEXED_LEVELS_MAX;
+
+/// The records of a batch are indexed if they unpack to at most this size. No reader may unpack
+/// more, or the index would hide records from it.
+pub const INDEXED_SECTION_BYTES_MAX: usize = 128 << 20;
+
 /// Something that the key index can look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyTerm<'a> {
@@ -106,7 +113,7 @@ impl Log {
         collected: &mut CollectedEntries,
     ) -> usize {
         let header = &batch.header;
-        let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
+        let section = batch.uncompressed_records(INDEXED_SECTION_BYTES_MAX);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
         };

@@ -7,7 +7,7 @@
 //! Invariant: a list has every match from its `complete_from` to the position of the pass. Nothing
 //! is stored. A queue that is behind its list catches up with a filtered read.
 //!
-//! The lock of a pass is held while one window is matched, and no other is taken meanwhile.
+//! The lock of a pass is held for one step of matching, and no other is taken meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -28,6 +28,9 @@ use tokio::task::AbortHandle;
 
 /// The most ranges of offsets in one list. Beyond it, the list forgets its oldest.
 const LISTED_RANGES_MAX: usize = 256;
+
+/// A step ends once it has added this many matches, because one record may match thousands of queues.
+const MATCHES_PER_STEP_MAX: usize = 20_000;
 
 /// The pause after a failed read.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -171,7 +174,9 @@ async fn follow_partition(
 
         match replicas.read_entries(&partition, from, id.isolation).await {
             Ok(window) if !window.offsets.is_empty() => {
-                lists.lock().add_window(&window, partition.log_start());
+                while lists.lock().add_window(&window, partition.log_start()) < window.offsets.end {
+                    tokio::task::yield_now().await;
+                }
                 tokio::task::coop::consume_budget().await;
             }
             Ok(_) | Err(_) => env::clock::sleep(RETRY_BACKOFF).await,
@@ -236,25 +241,32 @@ impl MatchLists {
         }
     }
 
-    /// Matches `window`, which begins at the position of the pass, and wakes the members whose
-    /// lists were empty. The others have work already.
-    fn add_window(&mut self, window: &RecordWindow, log_start: Offset) {
-        self.position = window.offsets.end;
-        if window.offsets.start < log_start {
+    /// Matches the records of `window` from the position of the pass on, for one step, and returns
+    /// the new position. Wakes the members whose lists were empty. The others have work already.
+    fn add_window(&mut self, window: &RecordWindow, log_start: Offset) -> Offset {
+        let from = std::mem::replace(&mut self.position, window.offsets.end);
+        if from < log_start {
             // Retention has overtaken the pass. Each queue has to find and count its own loss.
             for list in self.by_member.values_mut() {
                 list.complete_from = list.complete_from.max(self.position);
                 list.matches.clear();
                 list.wakeup.notify_one();
             }
-            return;
+            return self.position;
         }
 
-        for entry in &window.entries {
+        let mut match_count = 0;
+        let first = window.entries.partition_point(|entry| entry.offset < from);
+        for entry in &window.entries[first..] {
+            if match_count >= MATCHES_PER_STEP_MAX {
+                self.position = entry.offset;
+                break;
+            }
             let Some(key) = entry.record().key.and_then(|key| str::from_utf8(key).ok()) else {
                 continue;
             };
             self.filters.for_each_match(key, &mut |member_ids| {
+                match_count += member_ids.len();
                 for member_id in member_ids {
                     if let Some(list) = self.by_member.get_mut(member_id) {
                         list.add(entry.offset);
@@ -262,6 +274,7 @@ impl MatchLists {
                 }
             });
         }
+        self.position
     }
 
     fn next_matches(&mut self, member_id: u64, from: Offset) -> NextMatches {
@@ -310,5 +323,44 @@ impl MatchList {
         {
             self.complete_from = oldest.end;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use records::{Batch, BatchBuilder, Codec, Timestamp};
+    use replicas::entries::Entry;
+
+    use super::*;
+
+    #[test]
+    fn a_window_that_matches_many_queues_takes_several_steps() {
+        let mut lists = MatchLists::default();
+        let filters = KeyFilters::new(["jobs/+"]).unwrap();
+        let members =
+            Vec::from_iter((0..1_000).map(|_| lists.add_member(&filters, Arc::default())));
+
+        let mut builder = BatchBuilder::new(Codec::None);
+        builder.push(Timestamp(0), Some(b"jobs/1"), None, &[]);
+        let batch = builder.build().unwrap();
+        let bytes = batch.slice_ref(Batch::parse(&batch).unwrap().record_section());
+        let entry = |offset| Entry {
+            offset: Offset(offset),
+            timestamp: Timestamp(0),
+            bytes: bytes.clone(),
+        };
+        let window = RecordWindow {
+            offsets: Offset::ZERO..Offset(50),
+            entries: (0..50).map(entry).collect(),
+            retained_bytes: 0,
+        };
+
+        let positions = [(); 3].map(|()| lists.add_window(&window, Offset::ZERO).0);
+        assert_eq!(positions, [20, 40, 50]);
+        let first = Offset::ZERO;
+        assert_eq!(
+            lists.next_matches(members[999], first),
+            NextMatches::Listed { first, count: 50 }
+        );
     }
 }

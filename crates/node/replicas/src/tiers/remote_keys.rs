@@ -1,10 +1,10 @@
 //! The key index of records that only the bucket has.
 //!
 //! The first filtered read of an object downloads it, and indexes it in memory. That index outlives
-//! the object in the cache of downloads, so later readers download only the objects that have their
-//! records. Nothing is stored.
+//! the object in the cache of downloads, so later readers skip the objects without their records.
+//! Nothing is stored.
 //!
-//! The lock is held for look-ups.
+//! `state` is held for look-ups. `building` is taken before it, and held while an object is indexed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use archive::RemoteLogCache;
 use env::Clock;
+use env::thread::LongLock;
 use log::{Candidates, KeySelection, MemoryRun};
 use metadata::TopicId;
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct RemoteKeyIndexes {
     clock: Arc<dyn Clock>,
+    /// Devices that return together would otherwise each build the same index.
+    building: LongLock,
     state: Mutex<State>,
 }
 
@@ -62,6 +65,7 @@ impl RemoteKeyIndexes {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> RemoteKeyIndexes {
         RemoteKeyIndexes {
             clock,
+            building: LongLock::default(),
             state: Mutex::default(),
         }
     }
@@ -81,7 +85,12 @@ impl RemoteKeyIndexes {
             epoch: partition.leader_epoch(),
             end: offsets.start.next(),
         };
-        let run = if let Some(run) = self.find(id, offsets.start) {
+        let mut building = None;
+        let existing_run = self.find(id, offsets.start).or_else(|| {
+            building = Some(self.building.lock());
+            self.find(id, offsets.start)
+        });
+        let run = if let Some(run) = existing_run {
             run
         } else {
             let object = get_object(downloads, partition, offsets.start)?;
@@ -96,6 +105,8 @@ impl RemoteKeyIndexes {
             self.insert(ObjectId { end, ..id }, run.clone());
             run
         };
+
+        drop(building);
 
         // The reader skips the object's last batch, so no read would let the cache evict it. The
         // least recently used objects go first, so the reader still finds this one.

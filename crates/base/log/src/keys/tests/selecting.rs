@@ -129,3 +129,32 @@ fn a_run_in_memory_gives_the_same_offsets() {
         offsets_where(|n| (n % 5 == 2 && n % 7 == 3) || n % 7 == 0)
     );
 }
+
+#[test]
+fn a_step_ends_before_it_has_gone_through_terms_that_rarely_meet() {
+    let bench = fleet(with_levels());
+    let queries = [vec![level(1, "2"), level(2, "3")]];
+    let selection = bench.log.select_keys(&queries).unwrap();
+    let bytes = bench.bytes();
+    let run = selection.index_in_memory(Offset::ZERO..Offset(211), batches(&bytes).flatten());
+
+    let step = selection.next_candidates_in(&run, Offset::ZERO..Offset(210));
+    assert!(
+        matches!(step, Candidates::Listed { end, .. } if end < Offset(20)),
+        "{step:?}"
+    );
+}
+
+#[test]
+fn batches_with_too_many_terms_are_scanned() {
+    let bench = fleet(with_levels());
+    let selection = bench.log.select_keys(&[vec![level(1, "2")]]).unwrap();
+    let bytes = bench.bytes().repeat(3);
+    let run = selection.index_in_memory(Offset::ZERO..Offset(211), batches(&bytes).flatten());
+
+    assert_eq!(run.size_bytes(), size_of_val(&run));
+    assert_eq!(
+        offsets_to_read(|offsets| selection.next_candidates_in(&run, offsets)),
+        offsets_where(|_| true)
+    );
+}
