@@ -63,6 +63,8 @@ pub(crate) struct RequestHandler {
     pub replicas: Arc<Replicas>,
     pub drivers: Arc<Drivers>,
     pub response_pools: ResponsePools,
+    /// Wakes the consumers that wait for lite topics, because a group has moved in one.
+    key_seeks: tokio::sync::Notify,
 }
 
 /// Looks a topic up by name in the node's metadata.
@@ -79,6 +81,7 @@ impl RequestHandler {
     ) -> RequestHandler {
         RequestHandler {
             response_pools: ResponsePools::new(replicas.clone()),
+            key_seeks: tokio::sync::Notify::new(),
             node,
             replicas,
             drivers,

@@ -129,8 +129,11 @@ pub(crate) async fn list_topics(
     call: Call,
     Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
-    topic_page(&call, &query, &|name, _| {
-        query.internal || !is_internal(name)
+    let image = call.gateway().image();
+    // A user's topic from an earlier release may have a name that is reserved now.
+    let is_own = |id| image.topic_by_id(id).is_some_and(|topic| !topic.internal);
+    topic_page(&call, &query, &|name, id| {
+        query.internal || !is_internal(name) || is_own(id)
     })
     .await
 }

@@ -211,6 +211,8 @@ impl TopicTail {
             // The position is checked against truncation. If the leader cannot tell now, the next
             // call tries again.
             let Ok(valid) = call.agent.validate_position(&topic, unchecked).await else {
+                // That call has to replace the fetch that lacks this partition.
+                self.leaders.clear();
                 continue;
             };
             *position = valid.offset.0;

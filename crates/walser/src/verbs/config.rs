@@ -18,7 +18,7 @@ use crate::cli::{ConfigVerb, ExplainArgs, ListKeysArgs, OutputFormat, ResourceAr
 use crate::failure::{Failure, FailureKind};
 use crate::output::{self, Rows};
 
-pub(super) const TOPIC_RESOURCE: i8 = 2;
+const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
 /// The source of a value that nothing set.
 const DEFAULT_SOURCE: i8 = 5;

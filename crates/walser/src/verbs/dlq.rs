@@ -9,23 +9,18 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use client::{Admin, ClientError, Cluster, ConsumedRecord};
+use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
 use dead_letters::{DeadLetter, OriginalFinder, SettleAction};
 use records::Timestamp;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
-use wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 
 use self::reader::DeadLetterReader;
-use super::config::TOPIC_RESOURCE;
 use super::recover::NodeClient;
 use super::{connect, record_json};
 use crate::cli::{DlqVerb, ListDeadLettersArgs, OutputFormat, ShowDeadLettersArgs, TopicSelector};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-
-/// The settings of so many topics are requested at once.
-const TOPICS_PER_REQUEST: usize = 1000;
 
 /// The setting that makes a topic a dead-letter topic.
 const DLQ_ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
@@ -129,41 +124,22 @@ async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<
     let admin = Admin::new(cluster);
     let mut names = amqp_dead_letter_topics(node).await;
     let mut denied_count = 0;
-    let broker = cluster.connect_to_any().await?;
-    for topics in admin.list_topics().await?.chunks(TOPICS_PER_REQUEST) {
-        let resources = topics.iter().map(|topic| DescribeConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: (&*topic.name).into(),
-            configuration_keys: Some(vec![DLQ_ENABLE_KEY.into()]),
-        });
-        let request = DescribeConfigsRequest {
-            resources: resources.collect(),
-            include_synonyms: false,
-            include_documentation: false,
-        };
-
-        for result in broker.send(&request).await?.results {
-            let name = result.resource_name.to_string();
-            match ErrorCode::from_wire(result.error_code) {
-                ErrorCode::TopicAuthorizationFailed => denied_count += 1,
-                // The topic was deleted meanwhile.
-                ErrorCode::UnknownTopicOrPartition => {}
-                ErrorCode::None => {
-                    let mut values = result.configs.iter().map(|entry| entry.value.as_deref());
-                    if values.any(|value| value == Some("true")) {
-                        names.insert(name);
-                    }
-                }
-                code => {
-                    return Err(ClientError::Broker {
-                        api: "DescribeConfigs",
-                        subject: name,
-                        code,
-                        message: result.error_message.map(String::from),
-                    }
-                    .into());
-                }
+    for topic in admin.list_topics().await? {
+        let resource = ConfigResource::topic(&*topic.name);
+        let settings = match admin
+            .describe_configs(&resource, Some(&[DLQ_ENABLE_KEY]))
+            .await
+        {
+            Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
+                denied_count += 1;
+                continue;
             }
+            settings => settings?,
+        };
+        if settings.iter().any(|setting| {
+            setting.name == DLQ_ENABLE_KEY && setting.value.as_deref() == Some("true")
+        }) {
+            names.insert(resource.name);
         }
     }
 

@@ -118,9 +118,10 @@ impl RequestHandler {
     }
 
     /// Waits until one of a consumer's RocketMQ lite topics may have messages. Lists their queues
-    /// again after each append.
+    /// again after each append or seek.
     pub(super) async fn wait_for_lite_topics(&self, source: LeaseSource) -> Result<Response> {
         loop {
+            let key_seek = self.key_seeks.notified();
             let mut high_watermarks = Vec::new();
             for &partition_index in &source.partitions {
                 let partition = self.leader_partition(&(source.topic.clone(), partition_index))?;
@@ -143,6 +144,7 @@ impl RequestHandler {
             tokio::select! {
                 Some(outcome) = waits.next() => return outcome,
                 _ = appended => {}
+                () = key_seek => {}
             }
         }
     }
@@ -181,6 +183,7 @@ impl RequestHandler {
             .queues
             .reset_keyed_queue(&group, &key, &partition, offset)
             .await?;
+        self.key_seeks.notify_waiters();
         Ok(offset.into())
     }
 }

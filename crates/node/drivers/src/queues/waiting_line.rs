@@ -18,13 +18,17 @@ use tokio::sync::watch;
 
 /// A turn ends after this time if no request comes. Its consumer may have left, or have found
 /// records at another leader. The time is longer than a round trip between two nodes.
-const TURN_TIME_MAX: Duration = Duration::from_millis(25);
+///
+/// Each unused turn halves the next, so that the consumers of a frozen node hold the line up for at
+/// most twice this time, however many they are.
+const TURN_MS_MAX: u64 = 25;
 
 /// The consumers that wait for the same partitions.
 #[derive(Debug, Default)]
 pub(super) struct WaitingLine {
-    /// The first in line holds this lock. Tokio grants it in the order of the requests.
-    front: tokio::sync::Mutex<()>,
+    /// The first in line holds this lock. Tokio grants it in the order of the requests. It guards
+    /// the number of turns in a row that have expired.
+    front: tokio::sync::Mutex<u32>,
     /// When the current turn expires, if there is one.
     turn: watch::Sender<Option<Deadline>>,
 }
@@ -37,16 +41,25 @@ impl WaitingLine {
     /// Waits until the caller is first in line and `records_available` has ended, and begins the
     /// caller's turn. Dropping the future leaves the line.
     pub(super) async fn wait_for_turn(&self, records_available: impl Future<Output = ()>) {
-        let _front = self.front.lock().await;
+        let mut unused_turns = self.front.lock().await;
 
         let mut turn = self.turn.subscribe();
         let previous_turn = *turn.borrow_and_update();
-        if let Some(expiry) = previous_turn {
-            timeout_at(expiry, turn.changed()).await;
-        }
+        let has_expired = match previous_turn {
+            Some(expiry) if expiry.has_passed() => true,
+            Some(expiry) => timeout_at(expiry, turn.changed()).await.is_none(),
+            None => false,
+        };
 
         records_available.await;
-        self.turn.send_replace(Some(Deadline::after(TURN_TIME_MAX)));
+        *unused_turns = if has_expired {
+            unused_turns.saturating_add(1)
+        } else {
+            0
+        };
+        let turn_ms = TURN_MS_MAX.unbounded_shr(*unused_turns);
+        self.turn
+            .send_replace(Some(Deadline::after(Duration::from_millis(turn_ms))));
     }
 
     /// Lets the next in line look for records.

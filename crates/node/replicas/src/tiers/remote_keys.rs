@@ -34,7 +34,8 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct RemoteKeyIndexes {
     clock: Arc<dyn Clock>,
-    /// Devices that return together would otherwise each build the same index.
+    /// Devices that return together would otherwise each build the same index. They scan a little
+    /// instead of waiting, because other cold reads need their threads.
     building: LongLock,
     state: Mutex<State>,
 }
@@ -85,17 +86,13 @@ impl RemoteKeyIndexes {
             epoch: partition.leader_epoch(),
             end: offsets.start.next(),
         };
-        let mut building = None;
-        let existing_run = self.find(id, offsets.start).or_else(|| {
-            building = Some(self.building.lock());
-            self.find(id, offsets.start)
-        });
-        let run = if let Some(run) = existing_run {
+        let run = if let Some(run) = self.find(id, offsets.start) {
             run
         } else {
             let object = get_object(downloads, partition, offsets.start)?;
             let end = object.offsets.end;
-            if self.state.lock().bytes >= INDEXES_BYTES_MAX {
+            let building = self.building.try_lock();
+            if building.is_none() || self.state.lock().bytes >= INDEXES_BYTES_MAX {
                 let end = end.min(offsets.end);
                 return Ok(Candidates::Unindexed { end });
             }
@@ -105,8 +102,6 @@ impl RemoteKeyIndexes {
             self.insert(ObjectId { end, ..id }, run.clone());
             run
         };
-
-        drop(building);
 
         // The reader skips the object's last batch, so no read would let the cache evict it. The
         // least recently used objects go first, so the reader still finds this one.

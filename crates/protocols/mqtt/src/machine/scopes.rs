@@ -67,12 +67,13 @@ fn filter_of(pattern: &str) -> String {
     Vec::from_iter(levels).join("/")
 }
 
-/// Beginnings of the MQTT topics that the changed patterns can match. None begins with another.
+/// Beginnings of the MQTT topics that the changed patterns can match, each empty or with a
+/// slash at its end. None begins with another.
 fn affected_prefixes(changes: &[PatternChange]) -> Vec<String> {
     let literal_levels = |change: &PatternChange| {
         let levels = change.pattern.split('/');
         let literal = levels.take_while(|level| !matches!(*level, "+" | "#" | "%u" | "%c"));
-        Vec::from_iter(literal).join("/")
+        String::from_iter(literal.flat_map(|level| [level, "/"]))
     };
     let mut prefixes = Vec::from_iter(changes.iter().map(literal_levels));
     prefixes.sort_unstable();
@@ -118,11 +119,13 @@ impl Scopes {
         let mut affected = Vec::new();
         for prefix in affected_prefixes(&changes) {
             let from_prefix = (Bound::Included(prefix.as_str()), Bound::Unbounded);
-            let candidates = messages.range::<str, _>(from_prefix);
-            for (mqtt_topic, message) in candidates {
-                if !mqtt_topic.starts_with(&prefix) {
-                    break;
-                }
+            let below = messages
+                .range::<str, _>(from_prefix)
+                .take_while(|(mqtt_topic, _)| mqtt_topic.starts_with(&prefix));
+            let exact = prefix
+                .strip_suffix('/')
+                .and_then(|name| messages.get_key_value(name));
+            for (mqtt_topic, message) in exact.into_iter().chain(below) {
                 affected.extend(usage_of(mqtt_topic, message).map(|usage| (mqtt_topic, usage)));
             }
         }

@@ -1,11 +1,14 @@
 //! Who gets a turn, and when.
 
 use std::future::{pending, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::{TURN_TIME_MAX, WaitingLine, WaitingLines};
+use super::{TURN_MS_MAX, WaitingLine, WaitingLines};
+
+const TURN_TIME_MAX: Duration = Duration::from_millis(TURN_MS_MAX);
 
 /// Consumers that join the line in this order, while a record is available.
 fn join(line: &WaitingLine, count: usize) -> Vec<Option<BoxFuture<'_, ()>>> {
@@ -41,6 +44,14 @@ async fn an_unused_turn_expires() {
 
     env::clock::sleep(2 * TURN_TIME_MAX).await;
     assert_eq!(woken(&mut consumers), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_unused_turns_take_no_longer_than_a_few() {
+    let line = WaitingLine::default();
+    let all_woken = futures_util::future::join_all(join(&line, 1_000).into_iter().flatten());
+    let outcome = env::clock::timeout(3 * TURN_TIME_MAX, all_woken).await;
+    assert!(outcome.is_some(), "the last consumer still waits");
 }
 
 #[tokio::test(start_paused = true)]

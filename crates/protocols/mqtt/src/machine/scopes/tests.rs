@@ -30,7 +30,7 @@ fn counted(policy: &Policy, messages: &BTreeMap<Box<str>, ()>) -> Scopes {
 
 #[test]
 fn a_change_recounts_only_the_messages_that_its_pattern_can_match() {
-    let names = (0..1000).map(|device| (format!("device/{device:03}/state").into(), ()));
+    let names = (0..1000).map(|device| (format!("device/{device}/state").into(), ()));
     let messages = BTreeMap::from_iter(names);
     let mut policy = Policy::default();
     let mut scopes = counted(&policy, &messages);
@@ -38,13 +38,13 @@ fn a_change_recounts_only_the_messages_that_its_pattern_can_match() {
     let (add, remove) = (PolicyChange::AddAcl, PolicyChange::RemoveAcl);
     for (change, expected_visits) in [
         (add(write_acl("User:*", "device/%u/#")), 1000),
-        (add(write_acl("User:a", "device/017/#")), 1),
-        (add(write_acl("User:b", "device/017/#")), 0),
-        (add(write_acl("User:a", "device/018/state")), 1),
+        (add(write_acl("User:a", "device/17/#")), 1),
+        (add(write_acl("User:b", "device/17/#")), 0),
+        (add(write_acl("User:a", "device/18/state")), 1),
         (add(write_acl("User:a", "other/#")), 0),
-        (remove(write_acl("User:a", "device/017/#")), 0),
-        (remove(write_acl("User:b", "device/017/#")), 1),
-        (add(write_acl("User:a", "+/019/state")), 1000),
+        (remove(write_acl("User:a", "device/17/#")), 0),
+        (remove(write_acl("User:b", "device/17/#")), 1),
+        (add(write_acl("User:a", "+/19/state")), 1000),
         (remove(write_acl("User:*", "device/%u/#")), 1000),
     ] {
         policy.apply(&change);
