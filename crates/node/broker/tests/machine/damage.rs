@@ -127,7 +127,9 @@ async fn damage_found_by_a_read_is_quarantined() {
     let sim = Sim::new(1);
     let (broker, partition, third) = filled(&sim).await;
     assert!(sim.disk.flip_bit(Path::new(SEGMENT), third + 16, 1));
-    // The damage is in the batch header, so the read itself notices it.
+    // A read verifies only what is no longer fresh. The damage is in the batch header, so the read
+    // itself notices it.
+    sim.clock.advance(Duration::from_secs(3));
     let refused = fetch(&partition, Offset(2), 1 << 20);
     assert!(
         matches!(refused, Err(PartitionReadError::Damaged(_))),
