@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use env::disk::OpenMode;
-use env::thread::LongLock;
 use env::{Disk, File};
 use parking_lot::{Mutex, RwLock};
 use records::{Batch, BatchHeader, LeaderEpoch, Offset, Timestamp};
@@ -144,8 +143,6 @@ pub(crate) struct Segment {
     pub txn_index: TxnIndex,
     /// The end of the file that readers may get without verification.
     pub freshness: Arc<Freshness>,
-    /// Held while a gap in the indexes is filled, so that only one reader does that.
-    gap_lock: LongLock,
 }
 
 /// An empty placeholder, for a segment that only collects index entries and for a weak reference to
@@ -209,7 +206,6 @@ impl Segment {
             }),
             txn_index: TxnIndex::default(),
             freshness: Arc::default(),
-            gap_lock: LongLock::default(),
         }
     }
 
@@ -232,7 +228,6 @@ impl Segment {
             }),
             txn_index: TxnIndex::default(),
             freshness: Arc::default(),
-            gap_lock: LongLock::default(),
         }
     }
 

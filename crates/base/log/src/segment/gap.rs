@@ -53,8 +53,8 @@ impl Segment {
     }
 
     /// Fills the gap in the indexes of an active segment, if they have one. Appends continue.
+    /// Several readers may do this at once, because a stalled one must hold up no other.
     pub(super) fn fill_index_gap(&self, file: &dyn File) -> Result<(), LogError> {
-        let _filling = self.gap_lock.lock();
         let start = match &self.state.read().index {
             IndexLocation::Active(index) => index.before_gap(),
             IndexLocation::Sealed(_) => None,
