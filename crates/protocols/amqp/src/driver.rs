@@ -26,5 +26,5 @@ mod sealing;
 mod serving;
 pub(crate) mod slots;
 #[cfg(test)]
-mod testing;
+mod tests;
 pub(crate) mod traffic;

@@ -5,7 +5,7 @@ use fields::{TableBuilder, Value};
 use metadata::{Operation, PartitionAtEpoch};
 
 use super::*;
-use crate::driver::testing::run;
+use crate::driver::tests::run;
 use crate::session::connection::NewQueue;
 
 #[test]

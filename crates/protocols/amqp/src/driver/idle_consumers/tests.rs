@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::driver::rpc::{AttachRequest, ConsumerUpdate, FetchWait, SubscriptionOptions};
-use crate::driver::testing::{Bench, run};
+use crate::driver::tests::{Bench, run};
 use crate::session::receiver::{FlowControl, Receiver, ReceiverEvent};
 
 /// The node from which the requests of a scripted consumer seem to come.
