@@ -48,7 +48,7 @@ def transact(lab: Lab, topic: str, commits: int, aborts: int) -> None:
 def records_until(lab: Lab, topic: str, last: bytes, more: Any = None) -> list[Any]:
     """Reads a topic up to a value, as a consumer with Java's default isolation does."""
     settings = {"bootstrap.servers": lab.brokers.bootstrap, "group.id": f"{topic}-reader", "isolation.level": "read_uncommitted",
-                "enable.auto.commit": False} | (more or {})
+                "enable.auto.commit": False, "auto.offset.reset": "earliest"} | (more or {})
     records: list[Any] = []
 
     def has_last() -> bool:
