@@ -266,6 +266,10 @@ pub fn delete_records(
     if partition.is_mirror() {
         return Err(OffsetError::Mirrored);
     }
+    // Another node may lead by now, and would never learn of the new log start.
+    if node.is_cut_off_from_quorum() {
+        return Err(PartitionError::NotLeader.into());
+    }
 
     let log = partition.log()?;
     let high_watermark = partition.high_watermark();
