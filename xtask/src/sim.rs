@@ -44,8 +44,9 @@ const STRAGGLERS: &str = "--stragglers";
 /// CI runs so many seeds of [`STRAGGLERS`].
 const STRAGGLER_SEEDS: u64 = 4;
 
-/// So many seeds of [`HOLD_REQUESTS`] may run until one finds a late request.
-const LATE_REQUEST_SEEDS_MAX: u64 = 40;
+/// These seeds of [`HOLD_REQUESTS`] may run until one finds a late request. About one in 35 does.
+/// The first is one of those, until a change of the code gives it another history.
+const LATE_REQUEST_SEEDS: std::ops::Range<u64> = 47..247;
 
 /// How often each seed runs.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -247,7 +248,7 @@ impl Simulator {
     /// Searches for a seed that loses a message when the nodes accept such requests. That seed has
     /// to pass when they reject them.
     fn check_late_request_detection(&self) -> Result<()> {
-        for seed in 1..=LATE_REQUEST_SEEDS_MAX {
+        for seed in LATE_REQUEST_SEEDS {
             let output = self
                 .command(seed)
                 .args([HOLD_REQUESTS, ACCEPT_LATE])
