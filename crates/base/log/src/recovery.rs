@@ -62,7 +62,7 @@ pub(crate) struct OpenState {
     pub offsets: CheckpointOffsets,
     /// The checksum of the durable index files.
     pub index_checksum: Option<u32>,
-    /// Lets the opening skip the start of the last segment, if that confirms it.
+    /// The opening skips to this point if the last segment confirms it.
     pub resume_point: Option<ResumePoint>,
     /// The leader epochs in the catalogue, and the offset up to which they, or those in Kafka's
     /// file, are valid.

@@ -316,7 +316,7 @@ impl Log {
     pub(crate) fn fill_index_gap(&self) {
         let segment = self.writer.lock().active_segment.clone();
         let disk = &*self.env.disk;
-        // If this fails, whoever needs the index tries again, and gets the error.
+        // After a failure, the next reader of the index tries again and gets the error.
         let _ = segment.with_index(disk, &self.segment_cache, segment.base_offset, |_| ());
     }
 

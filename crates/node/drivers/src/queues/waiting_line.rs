@@ -1,4 +1,4 @@
-//! Lets the consumers that wait for records take turns, in the order of their arrival.
+//! Consumers that wait for records take turns here, in the order of their arrival.
 //!
 //! If all of them woke at once, the one nearest to the leader would win every race, and each record
 //! would cost a request of every consumer. So only the first in line watches the queues. It gets a
@@ -62,7 +62,7 @@ impl WaitingLine {
             .send_replace(Some(Deadline::after(Duration::from_millis(turn_ms))));
     }
 
-    /// Lets the next in line look for records.
+    /// Ends the current turn, so that the next consumer looks for records.
     pub(super) fn end_turn(&self) {
         self.turn.send_if_modified(|turn| turn.take().is_some());
     }

@@ -65,7 +65,7 @@ pub(super) fn get_object(
         })
 }
 
-/// Lets the cache `downloads` evict the partition's object that ends at `object_end`.
+/// Marks the partition's object that ends at `object_end` as evictable in `downloads`.
 pub(super) fn mark_read_to_end(
     downloads: &RemoteLogCache,
     partition: &Partition,

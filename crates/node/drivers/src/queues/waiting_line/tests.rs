@@ -1,4 +1,4 @@
-//! Who gets a turn, and when.
+//! Tests which consumer gets a turn, and when.
 
 use std::future::{pending, ready};
 use std::time::Duration;
