@@ -35,7 +35,8 @@ fn a_change_recounts_only_the_messages_that_its_pattern_can_match() {
     let mut policy = Policy::default();
     let mut scopes = counted(&policy, &messages);
 
-    let (add, remove) = (PolicyChange::AddAcl, PolicyChange::RemoveAcl);
+    let add = PolicyChange::AddAcl;
+    let remove = PolicyChange::RemoveAcl;
     for (change, expected_visits) in [
         (add(write_acl("User:*", "device/%u/#")), 1000),
         (add(write_acl("User:a", "device/17/#")), 1),
