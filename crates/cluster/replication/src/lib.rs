@@ -23,7 +23,8 @@ pub use partition::response::{FollowerBatches, FollowerFetchError, FollowerRespo
 pub use partition::session::PartitionLookup;
 pub use partition::traffic::ClientTraffic;
 pub use partition::{
-    AckError, AppendedBatches, LogSummary, Partition, PartitionAppendError, PartitionId, Storage,
+    AckError, AppendedBatches, LeadershipLost, LogSummary, Partition, PartitionAppendError,
+    PartitionId, Storage,
 };
 pub use replicator::{
     FollowerStream, OPEN_STREAM, Replicator, ReportReader, encode_response_header,

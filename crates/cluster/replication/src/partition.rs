@@ -56,7 +56,7 @@ use metadata::{NodeId, PartitionImage, SyncReplicas, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
-use self::context::{ReplicationContext, WorkQueue};
+use self::context::{FetcherTask, ReplicationContext, WorkQueue};
 use self::leading::{AttachedFollower, EpochChange, OffsetUpdateTiming};
 use self::opening::OpenState;
 use crate::machine::ends::LogEnds;
@@ -66,6 +66,7 @@ use crate::waiters::{PendingWakeups, Waiters};
 
 pub(crate) use self::following::{FetchOutcome, NextFetch};
 
+pub use self::log_start::LeadershipLost;
 pub use self::range_cache::{CountedRange, RangeCache};
 pub use self::safety::LogSummary;
 
@@ -226,7 +227,7 @@ struct PartitionState {
     /// The followers that fetch from here.
     followers: Vec<AttachedFollower>,
     /// The work queue of the task that fetches from the leader, if that is another node.
-    fetcher_queue: Option<Arc<WorkQueue>>,
+    fetcher_queue: Option<Arc<WorkQueue<FetcherTask>>>,
     /// Set while the partition is queued to store it.
     leader_log_start: Option<log_start::LeaderLogStart>,
     /// The replicator checks this partition for replicas that fall behind.

@@ -102,15 +102,23 @@ impl<T> WorkQueue<T> {
     }
 }
 
+/// What a partition asks of the fetcher for a leader.
+#[derive(Debug)]
+pub(crate) enum FetcherTask {
+    /// It began or ceased to follow that leader, or its position has to be reported again.
+    Update(Arc<Partition>),
+    /// It has stored a new log start.
+    AcknowledgeLogStart(Arc<Partition>),
+}
+
 /// What the partitions of a node share.
 #[derive(Debug)]
 pub struct ReplicationContext {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) nodes: ArcSwap<ClusterNodes>,
-    /// By leader: the partitions that began or ceased to follow it, or whose position has to be
-    /// reported again.
-    fetcher_queues: Mutex<BTreeMap<NodeId, Arc<WorkQueue>>>,
+    /// The work of the fetcher for each leader.
+    fetcher_queues: Mutex<BTreeMap<NodeId, Arc<WorkQueue<FetcherTask>>>>,
     /// The leaders that have no fetcher yet.
     pub(crate) new_leaders: WorkQueue<NodeId>,
     /// The partitions that need another ISR.
@@ -157,7 +165,7 @@ impl ReplicationContext {
 
     /// The work queue of the task that fetches from `leader`. The first call for a leader has the
     /// replicator start that task.
-    pub(crate) fn fetcher_queue(&self, leader: NodeId) -> Arc<WorkQueue> {
+    pub(crate) fn fetcher_queue(&self, leader: NodeId) -> Arc<WorkQueue<FetcherTask>> {
         let mut queues = self.fetcher_queues.lock();
         let queue = queues.entry(leader).or_insert_with(|| {
             self.new_leaders.push(leader);

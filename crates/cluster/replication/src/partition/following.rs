@@ -12,6 +12,7 @@ use log::{AppendError, DiskWait, Log, LogError};
 use metadata::{NodeId, PartitionAtEpoch};
 use records::{LeaderEpoch, Offset};
 
+use super::context::FetcherTask;
 use super::opening::LogBounds;
 use super::{Partition, log_ends_of};
 use crate::machine::Role;
@@ -84,10 +85,10 @@ impl Partition {
                 .as_ref()
                 .is_none_or(|current_queue| !Arc::ptr_eq(current_queue, previous_queue))
         {
-            previous_queue.push(self.clone());
+            previous_queue.push(FetcherTask::Update(self.clone()));
         }
         if let Some(current_queue) = current_queue {
-            current_queue.push(self.clone());
+            current_queue.push(FetcherTask::Update(self.clone()));
         }
     }
 

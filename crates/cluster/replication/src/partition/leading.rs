@@ -37,6 +37,8 @@ pub(super) struct AttachedFollower {
     pub stored_end: Offset,
     /// The follower has written all records below this offset.
     pub written_end: Offset,
+    /// The follower has stored this log start.
+    pub stored_log_start: Offset,
     /// What was sent since the follower last stored anything.
     pub unacked_bytes: usize,
     /// When the leader first saw that the follower had not stored those bytes.
@@ -157,6 +159,7 @@ impl Partition {
             position,
             stored_end: position.offset,
             written_end: position.offset,
+            stored_log_start: position.log_start,
             unacked_bytes: 0,
             stalled_since: None,
             is_progress_recorded: false,
@@ -735,7 +738,11 @@ impl Partition {
     /// The log start to send to a follower, which then deletes its records below it. That is
     /// `leader_start`, unless it is later than the follower's and was not set explicitly: older
     /// releases let each replica apply retention by itself.
-    fn log_start_to_send(&self, position: &ReplicaPosition, leader_start: Offset) -> Offset {
+    pub(super) fn log_start_to_send(
+        &self,
+        position: &ReplicaPosition,
+        leader_start: Offset,
+    ) -> Offset {
         let is_explicit = || match self.log_if_open() {
             Some(log) => log.is_start_explicit(),
             None => self.is_log_start_explicit.load(Ordering::Acquire),

@@ -121,7 +121,11 @@ impl Partition {
         let is_possible = ack.stored_end <= ack.written_end && ack.written_end <= sent_end;
         let has_stored_more = ack.stored_end > follower.stored_end;
         let has_written_more = ack.written_end > follower.written_end;
-        if !is_current || !is_possible || !(has_stored_more || has_written_more) {
+        if !is_current || !is_possible {
+            return;
+        }
+        follower.stored_log_start = ack.log_start;
+        if !has_stored_more && !has_written_more {
             return;
         }
 

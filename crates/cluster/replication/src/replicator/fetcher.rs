@@ -8,7 +8,7 @@ use metadata::NodeId;
 
 use super::followed::FollowedPartitions;
 use super::network::Network;
-use crate::partition::context::{ReplicationContext, WorkQueue};
+use crate::partition::context::{FetcherTask, ReplicationContext, WorkQueue};
 
 /// Waits between attempts to connect. The first attempt after a loss follows at once.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -17,7 +17,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Fetches partitions from one leader.
 pub(super) struct Fetcher {
     leader: NodeId,
-    pub work_queue: Arc<WorkQueue>,
+    pub work_queue: Arc<WorkQueue<FetcherTask>>,
     pub context: Arc<ReplicationContext>,
     pub network: Arc<dyn Network>,
     /// A response of the leader resets it.
@@ -51,7 +51,7 @@ impl Fetcher {
     pub async fn run(mut self) {
         let mut partitions = FollowedPartitions::new(self.leader, self.context.clone());
         loop {
-            partitions.update_partitions(self.work_queue.take_all());
+            partitions.apply_tasks(self.work_queue.take_all());
             let Some(params) = self.connection_params().filter(|_| !partitions.is_empty()) else {
                 self.work_queue.wait_for_wakeup().await;
                 continue;

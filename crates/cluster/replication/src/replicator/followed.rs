@@ -13,7 +13,7 @@ use records::Offset;
 use uuid::Uuid;
 
 use super::frames::{PartitionAck, StreamPosition};
-use crate::partition::context::ReplicationContext;
+use crate::partition::context::{FetcherTask, ReplicationContext};
 use crate::partition::{FetchOutcome, NextFetch, Partition};
 use crate::throttle::throttled_bytes;
 
@@ -42,7 +42,7 @@ pub(super) struct FollowedPartitions {
     throttled: VecDeque<PartitionKey>,
     /// Partitions that are no longer fetched, which the leader has yet to hear.
     forgotten: Vec<PartitionKey>,
-    /// Partitions with streamed batches that are not acknowledged yet.
+    /// Partitions with streamed batches or a log start that are not acknowledged yet.
     unacknowledged: BTreeSet<PartitionKey>,
     /// Batches were appended since the last report.
     has_unreported_writes: bool,
@@ -65,6 +65,8 @@ struct FollowedPartition {
     acked_stored_end: Offset,
     /// The leader knows that all records below this offset are written.
     acked_written_end: Offset,
+    /// The leader knows that this log start is stored.
+    acked_log_start: Offset,
     /// The replica began empty, and has not caught up yet.
     is_new_replica: bool,
     /// While the replica is throttled: the leader's high watermark in the last response.
@@ -129,27 +131,37 @@ impl FollowedPartitions {
         !self.awaiting_retry.is_empty()
     }
 
-    /// Begins to fetch those of the `changed` partitions that follow this fetcher's leader, and
-    /// stops fetching the others.
-    pub fn update_partitions(&mut self, changed: Vec<Arc<Partition>>) {
-        for partition in changed {
-            let key = partition_key(&partition);
-            if partition.follows(self.leader) {
-                self.unreported.insert(key);
-                self.partitions.entry(key).or_insert(FollowedPartition {
-                    partition,
-                    position: None,
-                    accepts_responses: false,
-                    acked_stored_end: Offset::ZERO,
-                    acked_written_end: Offset::ZERO,
-                    is_new_replica: false,
-                    throttled_high_watermark: None,
-                    prepaid_bytes: 0,
-                });
-            } else {
-                self.remove_partition(key);
+    /// Does what the partitions have asked of their fetcher.
+    pub fn apply_tasks(&mut self, tasks: Vec<FetcherTask>) {
+        for task in tasks {
+            match task {
+                FetcherTask::Update(partition) => self.update_partition(partition),
+                FetcherTask::AcknowledgeLogStart(partition) => {
+                    self.unacknowledged.insert(partition_key(&partition));
+                }
             }
         }
+    }
+
+    /// Fetches a partition from a new position if it follows this fetcher's leader, and stops
+    /// fetching it otherwise.
+    fn update_partition(&mut self, partition: Arc<Partition>) {
+        let key = partition_key(&partition);
+        if !partition.follows(self.leader) {
+            return self.remove_partition(key);
+        }
+        self.unreported.insert(key);
+        self.partitions.entry(key).or_insert(FollowedPartition {
+            partition,
+            position: None,
+            accepts_responses: false,
+            acked_stored_end: Offset::ZERO,
+            acked_written_end: Offset::ZERO,
+            acked_log_start: Offset::ZERO,
+            is_new_replica: false,
+            throttled_high_watermark: None,
+            prepaid_bytes: 0,
+        });
     }
 
     /// Stops fetching a partition. If the leader has a position for it, the next report tells it to
@@ -342,7 +354,11 @@ impl FollowedPartitions {
 
             let has_stored_more = ack.stored_end > followed.acked_stored_end;
             has_stored_any |= has_stored_more;
-            if has_stored_more || ack.written_end > followed.acked_written_end {
+            if has_stored_more
+                || ack.written_end > followed.acked_written_end
+                || ack.log_start > followed.acked_log_start
+            {
+                followed.acked_log_start = ack.log_start;
                 followed.acked_stored_end = ack.stored_end;
                 followed.acked_written_end = ack.written_end;
                 acks.push(PartitionAck::new(&position, ack));
@@ -391,6 +407,7 @@ impl FollowedPartitions {
                     followed.accepts_responses = true;
                     followed.acked_stored_end = position.offset;
                     followed.acked_written_end = position.offset;
+                    followed.acked_log_start = position.log_start;
                 }
                 positions.push(position);
             }

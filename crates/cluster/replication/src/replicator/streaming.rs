@@ -56,7 +56,7 @@ impl Fetcher {
                 || (partitions.has_unreported_writes() && partitions.is_sync_late());
             is_woken = false;
             if needs_report {
-                partitions.update_partitions(self.work_queue.take_all());
+                partitions.apply_tasks(self.work_queue.take_all());
                 if partitions.is_empty() || !self.is_current(params) {
                     return Ok(());
                 }

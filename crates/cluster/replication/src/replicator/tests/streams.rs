@@ -325,3 +325,25 @@ async fn a_straggler_goes_on_copying_while_it_stores_a_log_start() {
     until("the log start", || straggler.local_start() == Offset(2)).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_start_is_replicated_once_all_in_sync_followers_have_stored_it() {
+    let (cluster, stall) = with_stalled_follower().await;
+    let partition = cluster.nodes[0].partition(0);
+    let log = partition.log().unwrap();
+    log.advance_log_start(Offset(1)).unwrap();
+
+    let waiting = partition.clone();
+    let waiting = tokio::spawn(async move { waiting.wait_until_log_start_is_replicated().await });
+    until("the healthy follower's log start", || {
+        cluster.nodes[1].partition(0).local_start() == Offset(1)
+    })
+    .await;
+    assert!(!waiting.is_finished(), "a follower has not synced it");
+
+    let stalled = stall.0.clone();
+    drop(stall);
+    assert_eq!(waiting.await.unwrap(), Ok(()));
+    assert_eq!(stalled.partition(0).local_start(), Offset(1));
+    cluster.stop().await;
+}
