@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use broker::{CreateTopic, NodeId, TopicId, TopicImage, is_internal};
+use broker::{ConfigResource, CreateTopic, NodeId, TopicId, TopicImage, is_internal};
 use monitor::TopicStats;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -143,15 +143,17 @@ pub(crate) async fn list_dead_letter_topics(
     call: Call,
     Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
-    let amqp_dead_letter_queues = call.agent.dead_letter_queue_topics();
-    let is_dead_letter_topic = |name: &str, id| {
-        amqp_dead_letter_queues.contains(name)
-            || call
-                .gateway()
-                .topic_config(id)
-                .is_some_and(|config| config.dead_letter_enabled)
-    };
-    topic_page(&call, &query, &is_dead_letter_topic).await
+    let mut names = call.agent.dead_letter_queue_topics();
+    // Only a topic's own setting makes it a dead-letter topic, and few topics have that.
+    for (resource, overrides) in call.gateway().image().configs() {
+        if let ConfigResource::Topic(name) = resource
+            && let Some(value) = overrides.get("errors.deadletterqueue.group.enable")
+            && value.trim().eq_ignore_ascii_case("true")
+        {
+            names.insert(name.clone());
+        }
+    }
+    topic_page(&call, &query, &|name, _| names.contains(name)).await
 }
 
 /// Builds one sorted page of the topics that pass `is_included`, match the query, and that the

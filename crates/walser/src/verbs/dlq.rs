@@ -124,12 +124,19 @@ async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<
     let admin = Admin::new(cluster);
     let mut names = amqp_dead_letter_topics(node).await;
     let mut denied_count = 0;
-    for topic in admin.list_topics().await? {
-        let resource = ConfigResource::topic(&*topic.name);
-        let settings = match admin
-            .describe_configs(&resource, Some(&[DLQ_ENABLE_KEY]))
-            .await
-        {
+    let topics = admin.list_topics().await?;
+    let resources = Vec::from_iter(
+        topics
+            .iter()
+            .map(|topic| ConfigResource::topic(&*topic.name)),
+    );
+    let all_settings = admin
+        .describe_many_configs(&resources, Some(&[DLQ_ENABLE_KEY]))
+        .await?;
+    for (resource, settings) in resources.into_iter().zip(all_settings) {
+        let settings = match settings {
+            // The topic was deleted since it was listed.
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => continue,
             Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
                 denied_count += 1;
                 continue;

@@ -1,12 +1,19 @@
 //! Reads and changes the settings of topics and brokers.
 
-use wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use std::collections::HashMap;
+
+use wire::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse, DescribeConfigsResult,
+};
 use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
 use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
+
+/// Keeps a request short, so that it does not hold up the broker's thread.
+const RESOURCES_PER_REQUEST: usize = 200;
 
 /// The kinds of things that have settings.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -121,6 +128,38 @@ enum AlterMode {
     ValidateOnly,
 }
 
+fn describe_request(resources: &[ConfigResource], keys: Option<&[&str]>) -> DescribeConfigsRequest {
+    let resources = resources.iter().map(|resource| DescribeConfigsResource {
+        resource_type: resource.resource_type(),
+        resource_name: resource.name.as_str().into(),
+        configuration_keys: keys.map(|keys| keys.iter().map(|&key| key.into()).collect()),
+    });
+    DescribeConfigsRequest {
+        resources: resources.collect(),
+        include_synonyms: false,
+        include_documentation: false,
+    }
+}
+
+fn parse_entries(
+    resource: &ConfigResource,
+    result: Option<DescribeConfigsResult>,
+) -> Result<Vec<ConfigEntry>, ClientError> {
+    let subject = || resource.error_subject();
+    let result = result.ok_or_else(|| missing_in_response::<DescribeConfigsRequest>(subject()))?;
+    let message = result.error_message.as_deref();
+    check_error_code::<DescribeConfigsRequest>(result.error_code, message, subject)?;
+    let entries = result.configs.into_iter().map(|config| ConfigEntry {
+        name: config.name.to_string(),
+        value: config.value.map(String::from),
+        is_read_only: config.read_only,
+        is_sensitive: config.is_sensitive,
+        source: config.config_source,
+        documentation: config.documentation.map(String::from),
+    });
+    Ok(entries.collect())
+}
+
 impl Admin {
     /// Reads the configs of a resource with DescribeConfigs: those in `keys`, or all if it is
     /// `None`.
@@ -129,37 +168,36 @@ impl Admin {
         resource: &ConfigResource,
         keys: Option<&[&str]>,
     ) -> Result<Vec<ConfigEntry>, ClientError> {
-        let build_request = |_| DescribeConfigsRequest {
-            resources: vec![DescribeConfigsResource {
-                resource_type: resource.resource_type(),
-                resource_name: resource.name.as_str().into(),
-                configuration_keys: keys.map(|keys| keys.iter().map(|&key| key.into()).collect()),
-            }],
-            include_synonyms: false,
-            include_documentation: false,
-        };
+        let build_request = |_| describe_request(std::slice::from_ref(resource), keys);
         self.send_with_retries(resource.target_node(), build_request, |response| {
-            let Some(result) = response.results.into_iter().next() else {
-                return Err(missing_in_response::<DescribeConfigsRequest>(
-                    resource.error_subject(),
-                ));
-            };
-
-            let message = result.error_message.as_deref();
-            check_error_code::<DescribeConfigsRequest>(result.error_code, message, || {
-                resource.error_subject()
-            })?;
-            let entries = result.configs.into_iter().map(|config| ConfigEntry {
-                name: config.name.to_string(),
-                value: config.value.map(String::from),
-                is_read_only: config.read_only,
-                is_sensitive: config.is_sensitive,
-                source: config.config_source,
-                documentation: config.documentation.map(String::from),
-            });
-            Ok(entries.collect())
+            parse_entries(resource, response.results.into_iter().next())
         })
         .await
+    }
+
+    /// Like [`Admin::describe_configs`] for many topics or groups, with few requests. The results
+    /// are in order.
+    pub async fn describe_many_configs(
+        &self,
+        resources: &[ConfigResource],
+        keys: Option<&[&str]>,
+    ) -> Result<Vec<Result<Vec<ConfigEntry>, ClientError>>, ClientError> {
+        let mut results = Vec::new();
+        for chunk in resources.chunks(RESOURCES_PER_REQUEST) {
+            let parse_response = |response: DescribeConfigsResponse| {
+                let described = response.results.into_iter();
+                let mut by_name = HashMap::<_, _>::from_iter(
+                    described.map(|it| (it.resource_name.to_string(), it)),
+                );
+                Ok(Vec::from_iter(chunk.iter().map(|resource| {
+                    parse_entries(resource, by_name.remove(&resource.name))
+                })))
+            };
+            let build_request = |_| describe_request(chunk, keys);
+            let sending = self.send_with_retries(TargetNode::Any, build_request, parse_response);
+            results.extend(sending.await?);
+        }
+        Ok(results)
     }
 
     /// Changes configs of a resource with IncrementalAlterConfigs.
