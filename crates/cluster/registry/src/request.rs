@@ -68,8 +68,7 @@ pub struct ResolvedReferences {
     pub normalizes: bool,
 }
 
-/// A request. A repeated deletion may fail, because its first attempt has worked. `None` as a
-/// subject is the whole registry.
+/// A request. `None` as a subject is the whole registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "`Call` explains those that have no comment")]
 pub enum Request {

@@ -32,7 +32,7 @@ struct LeaderRequest {
     json: String,
     /// Only the sending node knows this.
     #[serde(skip)]
-    may_write: bool,
+    effect: Option<Effect>,
 }
 
 /// The leader's response.
@@ -43,9 +43,15 @@ impl LeaderRequest {
     fn encode(request: &Request) -> Result<LeaderRequest, SchemaRegistryError> {
         let json = serde_json::to_string(request)
             .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?;
+        let effect = match request {
+            // A repetition could hit a version that was registered since the first attempt.
+            Request::DeleteSubject { .. } | Request::DeleteVersion { .. } => Effect::Write,
+            _ if request.may_write() => Effect::IdempotentWrite,
+            _ => Effect::Read,
+        };
         Ok(LeaderRequest {
             json,
-            may_write: request.may_write(),
+            effect: Some(effect),
         })
     }
 }
@@ -56,11 +62,7 @@ impl link::Request for LeaderRequest {
 
     /// A node that the cluster has excluded must not repeat a change, which could undo a later one.
     fn effect(&self) -> Effect {
-        if self.may_write {
-            Effect::IdempotentWrite
-        } else {
-            Effect::Read
-        }
+        self.effect.unwrap_or(Effect::Read)
     }
 }
 
@@ -167,4 +169,31 @@ pub(crate) fn serve(client: &Arc<RegistryClient>) {
                 }
             })
         });
+}
+
+#[cfg(test)]
+mod tests {
+    use gateway::link::Request as _;
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_whose_outcome_is_unknown_is_not_repeated() {
+        let may_repeat = |request| {
+            LeaderRequest::encode(&request)
+                .unwrap()
+                .effect()
+                .may_repeat()
+        };
+        assert!(!may_repeat(Request::DeleteSubject {
+            subject: "orders".into(),
+            permanent: false,
+        }));
+        assert!(!may_repeat(Request::DeleteVersion {
+            subject: "orders".into(),
+            version: 1,
+            permanent: true,
+        }));
+        assert!(may_repeat(Request::Reserve { id: 7 }));
+    }
 }
