@@ -201,10 +201,13 @@ impl TemplateCatalog {
                 return self.put_template(app, name, definition, *secret);
             }
             CatalogRequest::PutAfter(expected_version, app, name, definition, secret) => {
-                return match self.version_conflict(*expected_version, app, name) {
-                    Some(conflict) => Err(conflict),
-                    None => self.put_template(app, name, definition, *secret),
-                };
+                let changes = self.put_template(app, name, definition, *secret);
+                // A repeated edit finds its own result.
+                if changes.as_ref().is_ok_and(Vec::is_empty) && *expected_version > 0 {
+                    return changes;
+                }
+                let conflict = self.version_conflict(*expected_version, app, name);
+                return conflict.map_or(changes, Err);
             }
             CatalogRequest::DeleteTemplate(app, name) => {
                 Vec::from_iter(self.template(app, name).map(delete))

@@ -155,13 +155,19 @@ fn versions_grow_and_ids_are_never_used_twice() {
         Ok((None, 2))
     );
     assert_eq!(request(put(definition(&[]))), Ok((Some((4, 1, false)), 2)));
-    let after = |seen| {
-        let edited = definition(&["thing1"]);
+    let after = |seen, field| {
+        let edited = definition(&[field]);
         CatalogRequest::PutAfter(seen, "a".into(), "t".into(), edited, Secret([1; 32]))
     };
-    assert!(request(after(0)).is_err(), "it exists");
-    assert_eq!(request(after(1)), Ok((Some((4, 2, false)), 2)));
-    assert!(request(after(1)).is_err(), "another edit came first");
+    assert!(request(after(0, "thing1")).is_err(), "it exists");
+    for attempt in ["first", "repeated"] {
+        let saved = request(after(1, "thing1"));
+        assert_eq!(saved, Ok((Some((4, 2, false)), 2)), "the {attempt} attempt");
+    }
+    assert!(
+        request(after(1, "thing2")).is_err(),
+        "another edit came first"
+    );
     assert_eq!(
         [2, 4, 5].map(|it| catalog.has_deleted(it)),
         [true, false, false]
