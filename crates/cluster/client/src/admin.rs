@@ -12,6 +12,7 @@ pub(crate) mod groups;
 pub(crate) mod log_dirs;
 pub(crate) mod nodes;
 mod policy;
+pub(crate) mod reset;
 pub(crate) mod topics;
 
 use std::sync::Arc;

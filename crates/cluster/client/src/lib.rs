@@ -33,6 +33,7 @@ pub use admin::group_offsets::CommittedOffset;
 pub use admin::groups::GroupListing;
 pub use admin::log_dirs::{LogDir, LogDirReplica};
 pub use admin::nodes::{ClusterNodes, QuorumMembers};
+pub use admin::reset::{PlannedOffset, ResetTarget};
 pub use admin::topics::{CreatedTopic, NewTopic};
 pub use batches::{AppendError, Appended};
 pub use cluster::{Cluster, CoordinatorKind};

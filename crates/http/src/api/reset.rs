@@ -185,16 +185,20 @@ impl Reset {
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
             let topic_partition = TopicPartition::new(topic.name.clone(), partition);
             let (before, lag) = committed.get(&topic_partition).copied().unwrap_or_default();
-            let target = match (self.to, before) {
-                (ResetTarget::Start, _) => start,
-                (ResetTarget::End, _) => end,
-                (ResetTarget::Offset, _) => value()?,
-                (ResetTarget::Time, _) => offsets_at_time.get(&partition).copied().unwrap_or(end),
-                (ResetTarget::Shift, Some(before)) => before.saturating_add(value()?),
-                (ResetTarget::Shift, None) => continue,
+            let target = match self.to {
+                ResetTarget::Start => client::ResetTarget::Start,
+                ResetTarget::End => client::ResetTarget::End,
+                ResetTarget::Offset => client::ResetTarget::Offset(value()?),
+                ResetTarget::Time => {
+                    client::ResetTarget::FirstAtTime(offsets_at_time.get(&partition).copied())
+                }
+                ResetTarget::Shift => client::ResetTarget::Shift(value()?),
+            };
+            let Some(planned) = target.plan(before, start..=end) else {
+                continue;
             };
 
-            let after = target.max(start).min(end);
+            let after = planned.offset;
             let offset_range = PartitionOffsets {
                 start,
                 end,

@@ -5,7 +5,10 @@ mod offsets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{Admin, Cluster, GroupDescription, GroupKind, OffsetSpec, TopicPartition};
+use client::{
+    Admin, Cluster, GroupDescription, GroupKind, OffsetSpec, PlannedOffset, ResetTarget,
+    TopicPartition,
+};
 use env::Env;
 use records::{Offset, Timestamp};
 use serde_json::{Value, json};
@@ -387,27 +390,28 @@ async fn resolve_new_offsets(
     {
         let start = start.unwrap_or(0);
         let end = end.unwrap_or(0);
-        let requested = match (target, current_offsets.get(topic_partition)) {
-            (SeekTarget::Absolute(Position::Start), _) => start,
-            (SeekTarget::Absolute(Position::End), _) => end,
-            (SeekTarget::Absolute(Position::Offset(offset)), _) => offset,
-            // A time after the last record means the end.
-            (SeekTarget::Absolute(Position::Time(_) | Position::Age(_)), _) => {
-                offset_at_time.unwrap_or(end)
+        let target = match target {
+            SeekTarget::Absolute(Position::Start) => ResetTarget::Start,
+            SeekTarget::Absolute(Position::End) => ResetTarget::End,
+            SeekTarget::Absolute(Position::Offset(offset)) => ResetTarget::Offset(offset),
+            SeekTarget::Absolute(Position::Time(_) | Position::Age(_)) => {
+                ResetTarget::FirstAtTime(offset_at_time)
             }
-            (SeekTarget::Relative(distance), Some(current)) => {
-                current.offset.saturating_add(distance)
-            }
-            (SeekTarget::Relative(_), None) => continue,
+            SeekTarget::Relative(distance) => ResetTarget::Shift(distance),
+        };
+        let committed = current_offsets
+            .get(topic_partition)
+            .map(|position| position.offset);
+        let Some(PlannedOffset { requested, offset }) = target.plan(committed, start..=end) else {
+            continue;
         };
 
-        let clamped = requested.min(end).max(start);
-        if clamped != requested {
+        if offset != requested {
             eprintln!(
-                "{topic_partition} holds offsets {start} to {end}: set to {clamped} instead of {requested}"
+                "{topic_partition} holds offsets {start} to {end}: set to {offset} instead of {requested}"
             );
         }
-        new_offsets.push((topic_partition.clone(), Offset(clamped)));
+        new_offsets.push((topic_partition.clone(), Offset(offset)));
     }
     Ok(new_offsets)
 }
