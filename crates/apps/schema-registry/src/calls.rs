@@ -87,7 +87,7 @@ impl RegistryAgent {
             && result != RegistryErrorCode::DENIED
         {
             let result = if outcome.is_ok() {
-                "ok".to_owned()
+                broker::admin::DONE.to_owned()
             } else {
                 format!("error {}", result.0)
             };

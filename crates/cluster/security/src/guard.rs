@@ -385,6 +385,12 @@ impl SecurityGuard {
         self.unauthenticated.track(address, limit)
     }
 
+    /// Whether this node keeps an audit log.
+    #[must_use]
+    pub fn has_audit_log(&self) -> bool {
+        self.audit.is_some()
+    }
+
     /// Writes a change to the audit log.
     pub fn audit_change(&self, caller: &Caller, operation: &str, subject: &str, result: &str) {
         self.audit_event(Event::Change, caller, [operation, subject, result]);

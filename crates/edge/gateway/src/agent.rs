@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, RETRY_PREFIX, Resource, ResourceKind};
 use broker::activity;
-use broker::admin::{AdminError, AdminOperation, ExecutionMode, QuotaEnforcement, Requester};
+use broker::admin::{AdminOperation, DONE, ExecutionMode, QuotaEnforcement, Requester};
 use broker::budget::DeliveryReservation;
 use broker::security::{Caller, ClientQuota, ClientThrottle, LogoutWatcher};
 use broker::{TopicId, is_internal};
@@ -310,35 +310,40 @@ impl Agent {
     where
         O: AdminOperation<Error: Into<Error>>,
     {
-        let (caller, client_id) = (self.caller.clone(), self.client_id.clone());
-        let requester = Requester {
-            caller,
-            client_id,
-            throttling: QuotaEnforcement::Pause,
-        };
-        let outcome = self
-            .gateway
-            .broker
-            .administration()
-            .execute(requester, vec![operation], mode)
-            .await
-            .pop();
-        // The operation has charged the quota itself, so this only waits.
-        self.charge_quota_and_wait(QuotaKind::Mutations, 0).await;
-        outcome
-            .ok_or_else(incomplete_response)?
-            .map_err(|error| match error {
-                AdminError::Denied { message, .. } => Kind::Denied.error(message),
-                AdminError::Throttled => Kind::Busy.error(error),
-                AdminError::Rejected(rejection) => rejection.into(),
-            })
+        let mut outputs = self.execute_all(vec![operation], mode).await?;
+        outputs.pop().ok_or_else(incomplete_response)
     }
 
-    /// Writes a change and its result to the audit log, and returns `outcome` unchanged.
+    /// Like [`Agent::execute`], for several operations. Fails with the first error, which does not
+    /// stop the other operations.
+    pub(crate) async fn execute_all<O>(
+        &self,
+        operations: Vec<O>,
+        mode: ExecutionMode,
+    ) -> Result<Vec<O::Output>>
+    where
+        O: AdminOperation<Error: Into<Error>>,
+    {
+        let requester = Requester {
+            caller: self.caller.clone(),
+            client_id: self.client_id.clone(),
+            throttling: QuotaEnforcement::Pause,
+        };
+        let administration = self.gateway.broker.administration();
+        let outcomes = administration.execute(requester, operations, mode).await;
+        if O::IS_CHARGED {
+            // The operations have charged the quota themselves, so this only waits.
+            self.charge_quota_and_wait(QuotaKind::Mutations, 0).await;
+        }
+        outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
+    }
+
+    /// Writes a change that is no [`AdminOperation`] to the audit log, and returns `outcome`
+    /// unchanged.
     pub fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
         let result = outcome
             .as_ref()
-            .map_or_else(|error| error.message.as_str(), |_| "ok");
+            .map_or_else(|error| error.message.as_str(), |_| DONE);
         self.gateway
             .guard()
             .audit_change(&self.caller, change, subject, result);

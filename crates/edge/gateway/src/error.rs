@@ -3,6 +3,8 @@
 use broker::topology::TopologyError;
 use std::fmt::Display;
 
+use broker::access::PolicyError;
+use broker::admin::{AdminError, PolicyChangeError};
 use broker::error::{PartitionError, PartitionReadError, QuorumUnavailable};
 use broker::groups::GroupError;
 use broker::queues::SettleError;
@@ -127,6 +129,12 @@ pub struct Error {
     pub kind: Kind,
     /// Its cause, for people.
     pub message: String,
+}
+
+impl Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
 }
 
 impl Kind {
@@ -254,6 +262,27 @@ impl From<broker::admin::ClusterOperationError> for Error {
             Rejected(cause) => Kind::Invalid.error(cause),
             Unavailable(error) => error.into(),
         }
+    }
+}
+
+impl<R: Into<Error>> From<AdminError<R>> for Error {
+    fn from(error: AdminError<R>) -> Error {
+        match error {
+            AdminError::Denied { message, .. } => Kind::Denied.error(message),
+            AdminError::Throttled => Kind::Busy.error("The throttling quota has been exceeded."),
+            AdminError::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<PolicyChangeError> for Error {
+    fn from(error: PolicyChangeError) -> Error {
+        let kind = match error {
+            PolicyChangeError::Rejected(PolicyError::NotFound) => Kind::NotFound,
+            PolicyChangeError::Rejected(_) => Kind::Invalid,
+            PolicyChangeError::Unavailable(_) => Kind::Unavailable,
+        };
+        kind.error(error)
     }
 }
 

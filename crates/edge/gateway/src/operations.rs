@@ -11,6 +11,7 @@ pub(crate) mod groups;
 pub(crate) mod letters;
 pub(crate) mod queues;
 pub(crate) mod redrive;
+mod routed;
 pub(crate) mod settings;
 mod stamps;
 mod topics;

@@ -110,7 +110,7 @@ pub(crate) async fn reset_offsets(
                 )
             })
             .collect();
-        call.agent.reset_group_offsets(name, kind, &offsets).await?;
+        call.agent.reset_group_offsets(name, kind, offsets).await?;
     }
     Ok(Json(OffsetChanges {
         dry_run: request.dry_run,

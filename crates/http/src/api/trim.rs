@@ -106,14 +106,8 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
         let changed = partitions
             .iter()
             .filter(|partition| partition.new_start > partition.start);
-        call.agent
-            .delete_records(
-                &topic,
-                &changed
-                    .map(|partition| (partition.partition, partition.new_start))
-                    .collect::<Vec<_>>(),
-            )
-            .await?;
+        let ranges = changed.map(|trimmed| (trimmed.partition, trimmed.start..trimmed.new_start));
+        call.agent.delete_records(&topic, ranges.collect()).await?;
     }
     Ok(Json(Trimmed {
         dry_run: request.dry_run,

@@ -227,23 +227,26 @@ impl Broker {
             partition_problems: Mutex::default(),
             start_snapshot,
         });
+        let administration = Arc::new(Administration {
+            guard: guard.clone(),
+            replicas: replicas.clone(),
+            drivers: drivers.clone(),
+            settings: settings.clone(),
+            cluster: cluster.clone(),
+        });
         Broker {
             applier: Arc::new(applier),
             watermark_tasks: Arc::new(WatermarkTasks {
                 node: node.clone(),
                 replicas: replicas.clone(),
             }),
-            administration: Arc::new(Administration {
-                guard: guard.clone(),
-                replicas: replicas.clone(),
-                settings: settings.clone(),
-                cluster: cluster.clone(),
-            }),
             settings,
             accounts: Accounts {
                 node: node.clone(),
                 guard: guard.clone(),
+                administration: administration.clone(),
             },
+            administration,
             cluster,
             membership: Arc::new(Membership::new(replicas.clone())),
             recovery,

@@ -1,21 +1,26 @@
-//! Changes users, ACLs, quotas and delegation tokens, and creates the first user.
+//! The broker's own changes of users and delegation tokens, such as the first user.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use access::scram::Mechanism;
 use access::{AdminPassword, Policy, PolicyChange, PolicyError, Secret};
-use metadata::{Operation, Outcome};
+use metadata::Operation;
 use security::{Caller, SecurityGuard};
 
 use replicas::Node;
 use replicas::error::QuorumUnavailable;
+
+use crate::admin::{
+    AdminError, Administration, Authorized, ExecutionMode, PolicyChangeError, Requester,
+};
 
 /// Changes users, ACLs, quotas and delegation tokens.
 #[derive(Clone, Debug)]
 pub struct Accounts {
     pub(crate) node: Arc<Node>,
     pub(crate) guard: Arc<SecurityGuard>,
+    pub(crate) administration: Arc<Administration>,
 }
 
 impl Accounts {
@@ -32,58 +37,19 @@ impl Accounts {
             return Ok(Vec::new());
         }
 
-        let old_policy = self.guard.policy();
-        let operation = self.policy_operation(caller, changes.clone());
-        let quorum = self.node.quorum.clone();
-        let guard = self.guard.clone();
-        let caller = caller.clone();
-
-        // In a task of its own, so that a client cannot escape the audit log by leaving.
-        let submit_and_audit = env::spawn(async move {
-            let outcome = match quorum.submit(operation).await {
-                Ok(Outcome::PolicyChanged(results)) => Ok(results),
-                Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
-                Err(error) => Err(QuorumUnavailable(error.to_string())),
-            };
-            for (index, change) in changes.iter().enumerate() {
-                let audit_result = match outcome.as_ref().map(|results| results.get(index)) {
-                    Ok(Some(Ok(()))) => "done".to_owned(),
-                    Ok(Some(Err(error))) => error.to_string(),
-                    Ok(None) | Err(_) => "unknown".to_owned(),
-                };
-                let audit_fields = ["ChangePolicy", &change.to_string(), &audit_result];
-                guard.audit_change_with_values(
-                    &caller,
-                    audit_fields,
-                    &revoked_tokens(&old_policy, change),
-                );
-            }
-            outcome
+        let requester = Requester::without_quota(caller.clone());
+        let changes = changes.into_iter().map(Authorized).collect();
+        let outcomes = self
+            .administration
+            .execute(requester, changes, ExecutionMode::Apply)
+            .await;
+        let results = outcomes.into_iter().map(|outcome| match outcome {
+            Ok(()) => Ok(Ok(())),
+            Err(AdminError::Rejected(PolicyChangeError::Rejected(error))) => Ok(Err(error)),
+            Err(AdminError::Rejected(PolicyChangeError::Unavailable(error))) => Err(error),
+            Err(error) => unreachable!("a change that needs no permission has failed: {error}"),
         });
-        let results = submit_and_audit
-            .await
-            .map_err(|error| QuorumUnavailable(error.to_string()))??;
-        self.node.wait_until_applied().await;
-        self.node.wait_for_metadata_on_all_nodes().await;
-        Ok(results)
-    }
-
-    /// Builds the metadata operation that makes `changes` to users, ACLs, quotas or tokens. The
-    /// controller rejects it if the caller's credentials have ended before it arrives, or if it
-    /// would leave no administrator.
-    ///
-    /// Revocations are exempt. They take several operations, and an early one may end the caller's
-    /// own credentials.
-    fn policy_operation(&self, caller: &Caller, changes: Vec<PolicyChange>) -> Operation {
-        if changes.iter().all(PolicyChange::is_revocation) {
-            return Operation::ChangePolicy(changes);
-        }
-        let login = caller.login().cloned();
-        Operation::ChangePolicyAs {
-            login,
-            administrators: self.guard.administrators(),
-            changes,
-        }
+        results.collect()
     }
 
     /// The users, ACLs, quotas and tokens with every change that the cluster has made so far.
@@ -224,28 +190,4 @@ impl Accounts {
             .collect::<Result<(), _>>()
             .map_err(|error| QuorumUnavailable(error.to_string()))
     }
-}
-
-/// The delegation tokens that a change would revoke, with their owners, for the audit log.
-fn revoked_tokens(old_policy: &Policy, change: &PolicyChange) -> Vec<security::ValueChange> {
-    if old_policy.tokens().is_empty()
-        || !matches!(
-            change,
-            PolicyChange::DeleteUser { .. } | PolicyChange::RevokeKey { .. }
-        )
-    {
-        return Vec::new();
-    }
-    let mut new_policy = old_policy.clone();
-    new_policy.apply(change);
-    let revoked = old_policy
-        .tokens()
-        .iter()
-        .filter(|(id, _)| !new_policy.tokens().contains_key(*id));
-    let changes = revoked.map(|(id, token)| security::ValueChange {
-        name: format!("token {id}"),
-        old: Some(token.owner.to_string()),
-        new: None,
-    });
-    changes.collect()
 }

@@ -326,6 +326,15 @@ impl HasErrorCode for broker::admin::ClusterOperationError {
     }
 }
 
+impl HasErrorCode for broker::admin::PolicyChangeError {
+    fn error_code(&self) -> ErrorCode {
+        match self {
+            Self::Rejected(error) => error.error_code(),
+            Self::Unavailable(error) => error.error_code(),
+        }
+    }
+}
+
 impl HasErrorCode for AlterConfigError {
     fn error_code(&self) -> ErrorCode {
         match self {

@@ -62,12 +62,7 @@ impl RequestContext {
     ) -> Vec<AdminResult<O>> {
         let Some(authorizer) = &self.authorizer else {
             // Without authorization and quotas there is nothing to throttle.
-            let caller = self.caller(broker);
-            let requester = Requester {
-                caller,
-                client_id: "".into(),
-                throttling: QuotaEnforcement::Exempt,
-            };
+            let requester = Requester::without_quota(self.caller(broker));
             return broker
                 .administration()
                 .execute(requester, operations, mode)

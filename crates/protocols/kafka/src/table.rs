@@ -7,9 +7,9 @@
 //!
 //! Three handlers check more themselves, because their request does not name all its resources:
 //! Fetch and ShareFetch continue a session, and DescribeTopicPartitions lists in pages. The
-//! requests that change topics and settings become operations of [`broker::admin`], which has all
-//! their permissions, their quota and their audit. Their rows only put Kafka's denial before any
-//! other error.
+//! requests that change topics, records, settings, groups, users, ACLs and quotas become operations
+//! of [`broker::admin`], which has all their permissions, their quota and their audit. Their rows
+//! only put Kafka's denial before any other error.
 
 use uuid::Uuid;
 use wire::{Request, Str};
@@ -188,18 +188,6 @@ fn audited_by_operation<R>(
     authorizer: &RequestAuthorizer,
 ) -> Authorization<R> {
     authorizer.skip_audit();
-    authorization
-}
-
-/// Keeps a request out of the audit log if it changes nothing.
-fn skip_audit_if_dry_run<R>(
-    authorization: Authorization<R>,
-    validate_only: bool,
-    authorizer: &RequestAuthorizer,
-) -> Authorization<R> {
-    if validate_only {
-        authorizer.skip_audit();
-    }
     authorization
 }
 

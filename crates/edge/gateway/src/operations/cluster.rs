@@ -1,38 +1,19 @@
 //! Users, ACLs, quotas, elections and metrics.
 
-use broker::access::{Action, PolicyChange, PolicyError, Resource};
+use broker::access::{Action, PolicyChange, Resource};
 use broker::admin::{ElectLeaders, ElectionType, ExecutionMode};
 use monitor::metrics::{Scrape, ScrapeView};
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result};
+use crate::error::Result;
 
 impl Agent {
-    /// Changes users, ACLs or quotas. The broker writes these changes to the audit log.
+    /// Changes users, ACLs or quotas. Fails with the first change that is rejected.
     #[env::boxed]
     pub async fn change_policy(&self, changes: Vec<PolicyChange>) -> Result<()> {
-        for change in &changes {
-            let is_quota = matches!(change, PolicyChange::SetQuota { .. });
-            self.require(
-                if is_quota {
-                    Action::AlterConfigs
-                } else {
-                    Action::Alter
-                },
-                Resource::CLUSTER,
-            )?;
-        }
-        let outcomes = self
-            .gateway
-            .broker
-            .accounts()
-            .change_policy(self.caller(), changes)
-            .await?;
-        match outcomes.into_iter().find_map(|outcome| outcome.err()) {
-            None => Ok(()),
-            Some(error @ PolicyError::NotFound) => Err(Kind::NotFound.error(error)),
-            Some(error) => Err(Kind::Invalid.error(error)),
-        }
+        self.execute_all(changes, ExecutionMode::Apply)
+            .await
+            .map(drop)
     }
 
     /// Runs a preferred leader election for all partitions. Returns how many leaders have changed.

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, Resource};
+use broker::admin::{DeleteGroup, GroupOffsets, OLD_OFFSETS_TIMEOUT, ResetOffsets};
 use broker::groups::OFFSETS_TOPIC;
 use client::{Admin, GroupDescription, GroupKind, TopicPartition};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use records::Offset;
 use wire::ErrorCode;
 
 use crate::agent::Agent;
-use crate::error::{Result, not_found};
+use crate::error::{Kind, Result, not_found};
 use crate::limits::CALL_TIME_MAX;
 use crate::request::Request;
 use crate::stored::TopicAndPartition;
@@ -100,19 +103,39 @@ impl Agent {
         name: &str,
     ) -> Result<(GroupDescription, CommittedOffsets, bool)> {
         self.require_visible(Resource::group(name))?;
+        let (mut group, mut committed) = self.read_group(name).await?;
+
+        let mut is_complete = true;
+        let mut check_visible = |topic_partition: &TopicPartition| {
+            let is_allowed =
+                self.is_allowed(Action::Describe, Resource::topic(&topic_partition.topic));
+            is_complete &= is_allowed;
+            is_allowed
+        };
+        committed.retain(|topic_partition, _| check_visible(topic_partition));
+        group
+            .members
+            .iter_mut()
+            .for_each(|member| member.partitions.retain(&mut check_visible));
+        Ok((group, committed, is_complete))
+    }
+
+    /// A group and all its offsets. Checks no permission.
+    #[env::boxed]
+    async fn read_group(&self, name: &str) -> Result<(GroupDescription, CommittedOffsets)> {
         // Looking for a coordinator would create the offsets topic.
         self.gateway
             .topic(OFFSETS_TOPIC)
             .map_err(|_| not_found("group", name))?;
         let admin = Admin::new(&self.gateway.kafka_clients.connect_to_cluster().await?);
-        let mut group = match admin.describe_group(name).await {
+        let group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
                 return Err(not_found("group", name));
             }
             described => described?,
         };
 
-        let mut committed: CommittedOffsets = if group.kind == GroupKind::Share {
+        let committed: CommittedOffsets = if group.kind == GroupKind::Share {
             let start_offsets = admin.share_offsets(name).await?.into_iter();
             start_offsets
                 .map(|share_offset| {
@@ -133,20 +156,23 @@ impl Agent {
                 })
                 .collect()
         };
+        Ok((group, committed))
+    }
 
-        let mut is_complete = true;
-        let mut check_visible = |topic_partition: &TopicPartition| {
-            let is_allowed =
-                self.is_allowed(Action::Describe, Resource::topic(&topic_partition.topic));
-            is_complete &= is_allowed;
-            is_allowed
-        };
-        committed.retain(|topic_partition, _| check_visible(topic_partition));
-        group
-            .members
-            .iter_mut()
-            .for_each(|member| member.partitions.retain(&mut check_visible));
-        Ok((group, committed, is_complete))
+    /// The offsets of a group for the audit log. `None` if they cannot be read in time.
+    async fn offsets_before_change(self, name: String) -> Option<GroupOffsets> {
+        let committed =
+            match env::clock::timeout(OLD_OFFSETS_TIMEOUT, self.read_group(&name)).await? {
+                Ok((_, committed)) => committed,
+                Err(error) if error.is(Kind::NotFound) => CommittedOffsets::new(),
+                Err(_) => return None,
+            };
+        let offsets = committed
+            .iter()
+            .filter_map(|(topic_partition, (offset, _lag))| {
+                Some((offset_key(topic_partition), (*offset)?))
+            });
+        Some(offsets.collect())
     }
 
     /// Resets the committed offsets of an empty consumer group, or the start offsets of an empty
@@ -156,29 +182,60 @@ impl Agent {
         &self,
         name: &str,
         kind: GroupKind,
-        offsets: &[(TopicPartition, Offset)],
+        offsets: Vec<(TopicPartition, Offset)>,
     ) -> Result<()> {
-        self.require(Action::Read, Resource::group(name))?;
-        offsets.iter().try_for_each(|(topic_partition, _)| {
-            self.require(Action::Read, Resource::topic(&topic_partition.topic))
-        })?;
-
-        let admin = Admin::new(&self.kafka_writer(None).await?);
-        let outcome = match kind {
-            GroupKind::Share => admin.set_share_offsets(name, offsets).await,
-            _ => admin.set_group_offsets(name, offsets).await,
+        let new_offsets = offsets
+            .iter()
+            .map(|(topic_partition, offset)| (offset_key(topic_partition), offset.0));
+        let reset = ResetOffsets {
+            group: name.to_owned(),
+            offsets: new_offsets.collect(),
         };
-        self.gateway.stats_collector().invalidate();
-        self.audit("ResetOffsets", name, outcome.map_err(Into::into))
+
+        let (agent, name) = (self.clone(), name.to_owned());
+        let commit = async move {
+            let admin = Admin::new(&agent.kafka_writer(None).await?);
+            match kind {
+                GroupKind::Share => admin.set_share_offsets(&name, &offsets).await?,
+                _ => admin.set_group_offsets(&name, &offsets).await?,
+            }
+            Ok(())
+        };
+        self.execute_reset(reset, commit.boxed()).await
+    }
+
+    /// Executes a reset of offsets as the caller. `commit` stores them in the way of the group's
+    /// protocol.
+    #[env::boxed]
+    pub async fn execute_reset(
+        &self,
+        reset: ResetOffsets,
+        commit: BoxFuture<'static, Result<()>>,
+    ) -> Result<()> {
+        let operation = reset.clone();
+        let old_offsets = self.clone().offsets_before_change(reset.group.clone());
+        let plan = old_offsets.map(move |old| reset.describe(old.as_ref()));
+        self.execute_routed(operation, plan.boxed(), commit).await
     }
 
     /// Deletes a group without members.
     #[env::boxed]
     pub async fn delete_group(&self, name: &str) -> Result<()> {
-        self.require(Action::Delete, Resource::group(name))?;
-        let admin = Admin::new(&self.kafka_writer(None).await?);
-        let outcome = admin.delete_group(name).await;
-        self.gateway.stats_collector().invalidate();
-        self.audit("DeleteGroups", name, outcome.map_err(Into::into))
+        let deletion = DeleteGroup(name.to_owned());
+        let operation = deletion.clone();
+        let old_offsets = self.clone().offsets_before_change(name.to_owned());
+        let plan = old_offsets.map(move |old| deletion.describe(old));
+
+        let (agent, name) = (self.clone(), name.to_owned());
+        let apply = async move {
+            let admin = Admin::new(&agent.kafka_writer(None).await?);
+            Ok(admin.delete_group(&name).await?)
+        };
+        self.execute_routed(operation, plan.boxed(), apply.boxed())
+            .await
     }
+}
+
+fn offset_key(topic_partition: &TopicPartition) -> (String, i32) {
+    (topic_partition.topic.to_string(), topic_partition.partition)
 }

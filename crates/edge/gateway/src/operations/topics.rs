@@ -1,10 +1,14 @@
 //! Creates, grows, trims and deletes topics.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use broker::access::Action;
-use broker::admin::{DeleteTopic, ExecutionMode};
-use broker::{CreateTopic, DeadLetterTopicCreation, GrowTopic, TopicImage};
+use broker::admin::{DeleteRecords, DeleteTopic, ExecutionMode};
+use broker::{CreateTopic, DeadLetterTopicCreation, GrowTopic, TopicId, TopicImage};
+use futures_util::FutureExt;
+use records::Offset;
 use wire::ErrorCode;
 use wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -86,21 +90,44 @@ impl Agent {
         self.execute(request, ExecutionMode::Apply).await
     }
 
-    /// Deletes the records of each partition below its new start offset. An error names the
-    /// partitions that were already trimmed.
+    /// Deletes a range of records in each partition, from its log start offset to its new one. An
+    /// error names the partitions that were already trimmed.
     #[env::boxed]
     pub async fn delete_records(
         &self,
         topic: &TopicImage,
-        start_offsets: &[(i32, i64)],
+        ranges: BTreeMap<i32, Range<i64>>,
     ) -> Result<()> {
-        self.require_topic_change(Action::Delete, &topic.name)?;
-        let writer = self.kafka_writer(Some(topic.id)).await?;
+        reject_internal_topic(&topic.name)?;
+        let new_starts = ranges
+            .iter()
+            .map(|(partition, range)| (*partition, Some(Offset(range.end))));
+        let trim = DeleteRecords {
+            topic: topic.name.to_string(),
+            new_starts: new_starts.collect(),
+        };
+        let plan = trim.describe(|partition| Some(Offset(ranges.get(&partition)?.start)));
+
+        let apply = self
+            .clone()
+            .trim_at_leaders(topic.id, topic.name.clone(), ranges);
+        self.execute_routed(trim, std::future::ready(plan).boxed(), apply.boxed())
+            .await
+    }
+
+    /// Has the leader of each partition delete the records up to the end of its range.
+    async fn trim_at_leaders(
+        self,
+        topic: TopicId,
+        name: Arc<str>,
+        ranges: BTreeMap<i32, Range<i64>>,
+    ) -> Result<()> {
+        let writer = self.kafka_writer(Some(topic)).await?;
         let mut trimmed = Vec::new();
         let mut outcome = Ok(());
-        for &(partition, start_offset) in start_offsets {
+        for (partition, range) in ranges {
             match retry_while_unavailable(|| {
-                self.delete_partition_records(&writer, topic, partition, start_offset)
+                self.delete_partition_records(&writer, topic, &name, partition, range.end)
             })
             .await
             {
@@ -121,9 +148,7 @@ impl Agent {
         {
             error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
         }
-
-        self.gateway.stats_collector().invalidate();
-        self.audit("DeleteRecords", &topic.name, outcome)
+        outcome
     }
 
     /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below
@@ -131,7 +156,8 @@ impl Agent {
     async fn delete_partition_records(
         &self,
         writer: &client::Cluster,
-        topic: &TopicImage,
+        topic: TopicId,
+        name: &str,
         partition: i32,
         offset: i64,
     ) -> Result<()> {
@@ -141,7 +167,7 @@ impl Agent {
         }];
         let request = DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
-                name: (&*topic.name).into(),
+                name: name.into(),
                 partitions,
             }],
             timeout_ms: REPLICATION_TIMEOUT
@@ -149,7 +175,7 @@ impl Agent {
                 .try_into()
                 .unwrap_or(i32::MAX),
         };
-        let leader = self.gateway.kafka_clients.leader(topic.id, partition)?;
+        let leader = self.gateway.kafka_clients.leader(topic, partition)?;
         let connection = writer.connect_to_node(leader.0).await?;
         let response = connection.send(&request).await?;
         let result = response

@@ -36,16 +36,14 @@ impl Agent {
     #[env::boxed]
     pub async fn delete_user(&self, name: &str) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
-        let accounts = self.gateway.accounts();
-        self.require_user_exists(&*accounts.newest_policy().await?, name)?;
-
-        let mut outcomes = accounts
-            .change_policy(self.caller(), vec![self.user_deletion_change(name)])
-            .await?;
-        outcomes
-            .pop()
-            .unwrap_or(Ok(()))
-            .map_err(|error| deletion_error(name, error))
+        self.require_user_exists(&*self.gateway.accounts().newest_policy().await?, name)?;
+        match self
+            .change_policy(vec![self.user_deletion_change(name)])
+            .await
+        {
+            Err(error) if error.is(Kind::NotFound) => Err(not_found("user", name)),
+            outcome => outcome,
+        }
     }
 
     /// Fails as [`Agent::delete_user`] would, and changes nothing. The caller only has to be

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use access::{Action, Resource};
+use access::Resource;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
     ControllerError, NewReplicas, NodeId, Operation, Outcome, PlacementCommand, RebalanceTrigger,
@@ -13,7 +13,7 @@ use replicas::SubmitMode;
 use replicas::error::QuorumUnavailable;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{AdminOperation, Administration, ChangePlan, value_change};
+use super::operation::{Administration, ChangePlan, SingleOperation, done_except, value_change};
 use crate::balance::BalanceCommand;
 use crate::cluster::ElectionResults;
 use crate::questions::LeaderChoice;
@@ -69,71 +69,14 @@ pub struct UnregisterBroker(pub NodeId);
 #[derive(Clone, Debug)]
 pub struct UpdateFeatures(pub BTreeMap<String, i16>);
 
-/// An operation that needs `Alter` on the cluster, and is submitted by itself.
-pub trait ClusterOperation: Send + Sized + 'static {
-    /// Its name in the audit log.
-    const AUDIT_NAME: &'static str;
-    /// What it returns.
-    type Output: Send + 'static;
-
-    /// Describes what the operation would change now, for the audit log.
-    fn plan(&self, admin: &Administration) -> ChangePlan;
-
-    /// Submits the operation to the controller, or only has it validated if `mode` says so.
-    fn submit(
-        self,
-        admin: &Administration,
-        mode: &SubmitMode,
-    ) -> impl Future<Output = Result<Self::Output, ClusterOperationError>> + Send;
-
-    /// The number of its partitions that the controller has rejected.
-    fn rejected_count(_output: &Self::Output) -> usize {
-        0
-    }
-}
-
-impl<O: ClusterOperation> AdminOperation for O {
-    const AUDIT_NAME: &'static str = O::AUDIT_NAME;
-    type Output = O::Output;
+impl SingleOperation for BalanceCommand {
+    type Output = ();
     type Error = ClusterOperationError;
 
-    fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
-        vec![(Action::Alter, Resource::CLUSTER)]
-    }
-
-    fn plan(&self, admin: &Administration) -> ChangePlan {
-        ClusterOperation::plan(self, admin)
-    }
-
-    /// Submits the operations one after the other. The results are in order.
-    async fn apply(
-        operations: Vec<O>,
-        admin: &Administration,
-        mode: &SubmitMode,
-    ) -> Vec<Result<O::Output, ClusterOperationError>> {
-        let mut results = Vec::new();
-        for operation in operations {
-            results.push(operation.submit(admin, mode).await);
-        }
-        results
-    }
-
-    fn audit_result(output: &O::Output) -> String {
-        match O::rejected_count(output) {
-            0 => "done".to_owned(),
-            count => format!("done, except for partitions that were refused: {count}"),
-        }
-    }
-}
-
-impl ClusterOperation for BalanceCommand {
-    const AUDIT_NAME: &'static str = "Balance";
-    type Output = ();
-
     /// Describes the command for the audit log, with the old and new value of what it changes.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
-        let change = match self {
+        let change = match &*self {
             BalanceCommand::Serve(node, new) => {
                 let old = image.broker(*node).map(|_| image.service_state(*node));
                 Some(value_change("service", old, Some(*new)))
@@ -153,11 +96,11 @@ impl ClusterOperation for BalanceCommand {
             )),
             BalanceCommand::Rebalance => None,
         };
-        ChangePlan::new(self, Vec::from_iter(change))
+        ChangePlan::new("Balance", self, Vec::from_iter(change))
     }
 
     /// Submits an operator's command for the balancer to the controller.
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,
@@ -182,13 +125,13 @@ impl ClusterOperation for BalanceCommand {
     }
 }
 
-impl ClusterOperation for Reassign {
-    const AUDIT_NAME: &'static str = "AlterPartitionReassignments";
+impl SingleOperation for Reassign {
     type Output = Vec<Result<(), ControllerError>>;
+    type Error = ClusterOperationError;
 
     /// Lists the old and the new replicas of each existing partition in the request, for the audit
     /// log.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.partitions.iter().filter_map(|requested| {
             let topic = image.topic(&requested.topic)?;
@@ -207,12 +150,16 @@ impl ClusterOperation for Reassign {
                 Some(comma_separated(new)),
             ))
         });
-        ChangePlan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new(
+            "AlterPartitionReassignments",
+            Resource::CLUSTER,
+            changes.collect(),
+        )
     }
 
     /// Submits the reassignments to the controller in chunks. Returns a result for each partition,
     /// in order.
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,
@@ -231,26 +178,28 @@ impl ClusterOperation for Reassign {
         Ok(results)
     }
 
-    fn rejected_count(results: &Self::Output) -> usize {
-        results.iter().filter(|result| result.is_err()).count()
+    fn audit_result(results: &Self::Output) -> Option<String> {
+        Some(done_except(
+            results.iter().filter(|result| result.is_err()).count(),
+        ))
     }
 }
 
-impl ClusterOperation for ElectLeaders {
-    const AUDIT_NAME: &'static str = "ElectLeaders";
+impl SingleOperation for ElectLeaders {
     type Output = ElectionResults;
+    type Error = ClusterOperationError;
 
-    fn plan(&self, _: &Administration) -> ChangePlan {
+    async fn plan(&mut self, _: &Administration) -> ChangePlan {
         let subject = match self.election {
             ElectionType::Preferred => "preferred",
             ElectionType::Unclean => "unclean",
         };
-        ChangePlan::new(subject, Vec::new())
+        ChangePlan::new("ElectLeaders", subject, Vec::new())
     }
 
     /// Elects the preferred replicas, or in an unclean election those with the longest logs.
     /// Returns a result for each partition.
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,
@@ -269,20 +218,22 @@ impl ClusterOperation for ElectLeaders {
         })
     }
 
-    fn rejected_count(results: &ElectionResults) -> usize {
-        results
-            .iter()
-            .filter(|(_, _, result)| result.is_err())
-            .count()
+    fn audit_result(results: &ElectionResults) -> Option<String> {
+        Some(done_except(
+            results
+                .iter()
+                .filter(|(_, _, result)| result.is_err())
+                .count(),
+        ))
     }
 }
 
-impl ClusterOperation for RecoverPartitions {
-    const AUDIT_NAME: &'static str = "RecoverPartitions";
+impl SingleOperation for RecoverPartitions {
     type Output = Vec<Option<String>>;
+    type Error = ClusterOperationError;
 
     /// Lists the old and the chosen leader of each partition, for the audit log.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.0.iter().filter_map(
             |LeaderChoice {
@@ -298,10 +249,10 @@ impl ClusterOperation for RecoverPartitions {
                 ))
             },
         );
-        ChangePlan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new("RecoverPartitions", Resource::CLUSTER, changes.collect())
     }
 
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,
@@ -309,21 +260,25 @@ impl ClusterOperation for RecoverPartitions {
         Ok(Box::pin(admin.cluster.recover_partitions(&self.0, mode)).await?)
     }
 
-    fn rejected_count(reasons: &Self::Output) -> usize {
-        reasons.iter().flatten().count()
+    fn audit_result(reasons: &Self::Output) -> Option<String> {
+        Some(done_except(reasons.iter().flatten().count()))
     }
 }
 
-impl ClusterOperation for UnregisterBroker {
-    const AUDIT_NAME: &'static str = "UnregisterBroker";
+impl SingleOperation for UnregisterBroker {
     type Output = ();
+    type Error = ClusterOperationError;
 
-    fn plan(&self, _: &Administration) -> ChangePlan {
-        ChangePlan::new(format_args!("node {}", self.0), Vec::new())
+    async fn plan(&mut self, _: &Administration) -> ChangePlan {
+        ChangePlan::new(
+            "UnregisterBroker",
+            format_args!("node {}", self.0),
+            Vec::new(),
+        )
     }
 
     /// Asks the controller to remove the broker from the cluster's metadata.
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,
@@ -336,21 +291,21 @@ impl ClusterOperation for UnregisterBroker {
     }
 }
 
-impl ClusterOperation for UpdateFeatures {
-    const AUDIT_NAME: &'static str = "UpdateFeatures";
+impl SingleOperation for UpdateFeatures {
     type Output = ();
+    type Error = ClusterOperationError;
 
     /// Lists the old and the new level of each feature, for the audit log.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.0.iter().map(|(name, level)| {
             value_change(name, image.features().get(name).copied(), Some(*level))
         });
-        ChangePlan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new("UpdateFeatures", Resource::CLUSTER, changes.collect())
     }
 
     /// Submits the new feature levels to the controller. Fails with the first one that it rejects.
-    async fn submit(
+    async fn apply(
         self,
         admin: &Administration,
         mode: &SubmitMode,

@@ -8,7 +8,7 @@ use metadata::ConfigResource;
 use replicas::SubmitMode;
 use security::ValueChange;
 
-use super::operation::{AdminOperation, Administration, ChangePlan};
+use super::operation::{AdminOperation, Administration, ChangePlan, HIDDEN};
 use crate::configs::{
     AlterConfigError, AlterConfigRequest, RequestedChange, RequestedEdit, scope_of,
 };
@@ -16,7 +16,6 @@ use crate::configs::{
 const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 
 impl AdminOperation for AlterConfigRequest {
-    const AUDIT_NAME: &'static str = "IncrementalAlterConfigs";
     type Output = ();
     type Error = AlterConfigError;
 
@@ -38,7 +37,7 @@ impl AdminOperation for AlterConfigRequest {
 
     /// Lists the old and the new value of each setting that the request changes, for the audit log.
     /// Secrets are hidden.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let scope = scope_of(&self.resource);
         let old_overrides = admin
             .replicas
@@ -87,13 +86,14 @@ impl AdminOperation for AlterConfigRequest {
                     .collect()
             }
         };
-        match self.resource {
-            ConfigResource::Broker(node) => ChangePlan::new(format_args!("node {node}"), changes),
-            _ => ChangePlan::new(self.acl_resource(), changes),
-        }
+        let subject = match self.resource {
+            ConfigResource::Broker(node) => format!("node {node}"),
+            _ => self.acl_resource().to_string(),
+        };
+        ChangePlan::new("IncrementalAlterConfigs", subject, changes)
     }
 
-    async fn apply(
+    async fn apply_all(
         requests: Vec<Self>,
         admin: &Administration,
         mode: &SubmitMode,
@@ -145,7 +145,7 @@ pub(super) fn redacted_setting_change(
         if is_public && !has_credentials {
             value
         } else {
-            "[hidden]"
+            HIDDEN
         }
         .to_owned()
     };

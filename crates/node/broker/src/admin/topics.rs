@@ -20,7 +20,7 @@ pub struct DeleteTopic {
 }
 
 impl AdminOperation for CreateTopic {
-    const AUDIT_NAME: &'static str = "CreateTopics";
+    const IS_CHARGED: bool = true;
     type Output = CreatedTopic;
     type Error = TopicError;
 
@@ -30,9 +30,9 @@ impl AdminOperation for CreateTopic {
 
     /// Describes the new topic for the audit log: its partition count, replication factor and
     /// settings. Its partitions count against the mutation quota, unless the topic exists already.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         if admin.replicas.node.image().topic(&self.name).is_some() {
-            return ChangePlan::new(Resource::topic(&self.name), Vec::new());
+            return ChangePlan::new("CreateTopics", Resource::topic(&self.name), Vec::new());
         }
         let partition_count = match self.assignments.len() {
             0 => chargeable_partitions(
@@ -41,7 +41,8 @@ impl AdminOperation for CreateTopic {
             ),
             assigned_count => assigned_count,
         };
-        let mut plan = partition_count_plan(&self.name, None, Some(partition_count));
+        let mut plan =
+            partition_count_plan("CreateTopics", &self.name, None, Some(partition_count));
         let assigned_factor = self
             .assignments
             .values()
@@ -58,7 +59,7 @@ impl AdminOperation for CreateTopic {
         plan
     }
 
-    async fn apply(
+    async fn apply_all(
         topics: Vec<Self>,
         admin: &Administration,
         mode: &SubmitMode,
@@ -68,7 +69,7 @@ impl AdminOperation for CreateTopic {
 }
 
 impl AdminOperation for GrowTopic {
-    const AUDIT_NAME: &'static str = "CreatePartitions";
+    const IS_CHARGED: bool = true;
     type Output = ();
     type Error = TopicError;
 
@@ -78,7 +79,7 @@ impl AdminOperation for GrowTopic {
 
     /// Describes the old and the new partition count for the audit log. Only added partitions of an
     /// existing topic count against the mutation quota.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let old_count = admin
             .replicas
             .node
@@ -88,11 +89,11 @@ impl AdminOperation for GrowTopic {
         let new_count = chargeable_partitions(self.total);
         ChangePlan {
             mutations: new_count.saturating_sub(old_count.unwrap_or(new_count)),
-            ..partition_count_plan(&self.name, old_count, Some(new_count))
+            ..partition_count_plan("CreatePartitions", &self.name, old_count, Some(new_count))
         }
     }
 
-    async fn apply(
+    async fn apply_all(
         topics: Vec<Self>,
         admin: &Administration,
         mode: &SubmitMode,
@@ -102,7 +103,7 @@ impl AdminOperation for GrowTopic {
 }
 
 impl AdminOperation for DeleteTopic {
-    const AUDIT_NAME: &'static str = "DeleteTopics";
+    const IS_CHARGED: bool = true;
     type Output = ();
     type Error = TopicError;
 
@@ -112,9 +113,10 @@ impl AdminOperation for DeleteTopic {
 
     /// Describes for the audit log that the topic loses all its partitions, which count against the
     /// mutation quota.
-    fn plan(&self, admin: &Administration) -> ChangePlan {
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         partition_count_plan(
+            "DeleteTopics",
             &self.name,
             image
                 .topic_by_id(self.id)
@@ -124,7 +126,7 @@ impl AdminOperation for DeleteTopic {
     }
 
     /// Deletes the topics by their ids. The results are in order.
-    async fn apply(
+    async fn apply_all(
         topics: Vec<Self>,
         admin: &Administration,
         mode: &SubmitMode,
@@ -137,8 +139,14 @@ impl AdminOperation for DeleteTopic {
 
 /// Describes that a topic's number of partitions changes, for the audit log and the mutation quota.
 /// `None` means that the topic does not exist.
-fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> ChangePlan {
+fn partition_count_plan(
+    name: &'static str,
+    topic: &str,
+    old: Option<usize>,
+    new: Option<usize>,
+) -> ChangePlan {
     ChangePlan {
+        name,
         subject: Resource::topic(topic).to_string(),
         changes: vec![value_change("partitions", old, new)],
         mutations: old.unwrap_or(0).abs_diff(new.unwrap_or(0)),

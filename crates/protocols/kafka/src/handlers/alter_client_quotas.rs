@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::access::{PolicyChange, QuotaEntity, QuotaKind, Rate};
+use broker::admin::ExecutionMode;
 use wire::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, RequestEntryData, ResponseEntryData,
 };
@@ -22,18 +23,15 @@ pub(crate) fn handle(
     request: AlterClientQuotasRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let mut change_sets: Vec<ChangeSet> = request
+    let change_sets: Vec<ChangeSet> = request
         .entries
         .iter()
         .map(|entry| parse_quota_changes(&broker, entry))
         .collect();
-    if request.validate_only {
-        // The entries are validated by now. Keep their errors, and drop their changes.
-        change_sets.iter_mut().flatten().for_each(Vec::clear);
-    }
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
 
     Reply::later(async move {
-        let results = apply_change_sets(&broker, &context, change_sets)
+        let results = apply_change_sets(&broker, &context, change_sets, mode)
             .await
             .into_iter()
             .zip(request.entries);

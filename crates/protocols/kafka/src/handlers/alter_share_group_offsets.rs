@@ -2,49 +2,45 @@
 //!
 //! It creates a group that does not exist. The partitions lose their delivery counts.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use broker::admin::{ExecutionMode, GroupOffsets, ResetOffsets};
 use broker::error::PartitionError;
-use records::delivery::QueueState;
 use wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
     AlterShareGroupOffsetsResponsePartition as Partition,
     AlterShareGroupOffsetsResponseTopic as Topic,
 };
 
-use super::share_fields::share_partition_id;
 use crate::errors::ApiError;
 use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
 /// Resets a share group's start offsets in the requested partitions. An unknown partition gets its
-/// own error. The broker calls a share partition a queue.
+/// own error.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
     request: AlterShareGroupOffsetsRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let group = request.group_id.deep_copy();
+    let group = request.group_id.to_string();
     let image = broker.image();
-    let mut new_states = BTreeMap::new();
+    let mut offsets = GroupOffsets::new();
     let mut topics = Vec::new();
     for requested_topic in &request.topics {
         let topic = image.topic(&requested_topic.topic_name);
         let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();
         let partitions = requested_topic.partitions.iter().map(|partition| {
-            let id = share_partition_id(topic_id, partition.partition_index);
+            let index = partition.partition_index;
             let mut result = Partition {
-                partition_index: id.partition,
+                partition_index: index,
                 ..Partition::default()
             };
-            if topic.is_some_and(|topic| topic.partition(id.partition).is_some()) {
-                new_states.insert(
-                    id,
-                    QueueState::empty(id).with_encoded_start_offset(partition.start_offset),
-                );
+            if topic.is_some_and(|topic| topic.partition(index).is_some()) {
+                let name = requested_topic.topic_name.to_string();
+                offsets.insert((name, index), partition.start_offset);
             } else {
                 let api_error = ApiError::from_error(&PartitionError::UnknownPartition);
                 (result.error_code, result.error_message) =
@@ -62,9 +58,9 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let mut response = AlterShareGroupOffsetsResponse::default();
-        match broker
-            .queues()
-            .reset_queues(&group, &Vec::from_iter(new_states.into_values()))
+        let reset = ResetOffsets { group, offsets };
+        match context
+            .execute_one_admin(&broker, reset, ExecutionMode::Apply)
             .await
         {
             Ok(()) => response.responses = topics,

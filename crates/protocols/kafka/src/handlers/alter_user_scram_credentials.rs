@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::access::{Credential, PolicyChange, ScramHash, Secret};
+use broker::admin::ExecutionMode;
 use wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult, ScramCredentialUpsertion,
@@ -43,7 +44,7 @@ pub(crate) fn handle(
         .collect();
     let users = user_names(&request);
     Reply::later(async move {
-        let results = apply_change_sets(&broker, &context, change_sets)
+        let results = apply_change_sets(&broker, &context, change_sets, ExecutionMode::Apply)
             .await
             .into_iter()
             .zip(users);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use broker::access::{Acl, AclFilter, PatternTypeFilter, PolicyChange};
+use broker::admin::ExecutionMode;
 use wire::messages::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 
 use super::policy_fields::{apply_change_sets, ensure_authorization_enabled, parse_acl_filter};
@@ -38,7 +39,7 @@ pub(crate) fn handle(
 
     let change_sets = change_sets.collect();
     Reply::later(async move {
-        let results = apply_change_sets(&broker, &context, change_sets)
+        let results = apply_change_sets(&broker, &context, change_sets, ExecutionMode::Apply)
             .await
             .into_iter();
         let results = results.map(|(error_code, error_message)| AclCreationResult {

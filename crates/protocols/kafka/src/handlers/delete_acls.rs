@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use broker::access::{Acl, PolicyChange};
+use broker::admin::ExecutionMode;
 use wire::messages::delete_acls::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
 };
@@ -70,7 +71,7 @@ pub(crate) fn handle(
                 .push(selected.map(|acls| acls.into_iter().map(PolicyChange::RemoveAcl).collect()));
         }
 
-        let results = apply_change_sets(&broker, &context, change_sets)
+        let results = apply_change_sets(&broker, &context, change_sets, ExecutionMode::Apply)
             .await
             .into_iter()
             .zip(matching_acls_by_filter);

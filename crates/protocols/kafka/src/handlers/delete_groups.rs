@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use broker::admin::{DeleteGroup, ExecutionMode};
 use wire::Str;
 use wire::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -34,7 +35,9 @@ pub(crate) fn handle(
         let mut results = Vec::with_capacity(names.len());
         for group_id in names {
             let name = Str::from(&group_id);
-            let outcome = broker.drivers().delete_group(group_id).await;
+            let outcome = context
+                .execute_one_admin(&broker, DeleteGroup(group_id), ExecutionMode::Apply)
+                .await;
             results.push(DeletableGroupResult {
                 group_id: name,
                 error_code: outcome.error_code().number(),

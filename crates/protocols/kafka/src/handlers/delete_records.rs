@@ -10,14 +10,13 @@
 
 use std::sync::Arc;
 
-use broker::error::PartitionError;
-use broker::{Broker, OffsetError, Partition, TopicRef};
+use broker::admin::{AdminResult, DeleteRecords, ExecutionMode};
 use records::Offset;
-use wire::ErrorCode;
 use wire::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
-    DeleteRecordsResponse, DeleteRecordsTopicResult,
+    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
+    DeleteRecordsTopicResult,
 };
+use wire::{ErrorCode, Str};
 
 use crate::errors::HasErrorCode;
 use crate::reply::Reply;
@@ -27,96 +26,59 @@ use crate::server_state::ServerState;
 /// The offset in a request that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-/// Deletes the requested records on a thread that may block, and responds with the new log start
-/// offsets.
+/// Deletes the requested records, and responds with the new log start offsets.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
-    mut request: DeleteRecordsRequest,
+    request: DeleteRecordsRequest,
 ) -> Reply {
-    for topic in &mut request.topics {
-        topic.name = topic.name.deep_copy();
-    }
+    let trims: Vec<_> = request.topics.iter().map(to_trim).collect();
     let broker = server.broker.clone();
     Reply::later(async move {
-        // Each partition costs a write to the disk and perhaps a sync.
-        let deleted = env::blocking(move || delete_all_partitions(&broker, request)).await;
-        match deleted {
-            Ok(response) => context.encode_response(&response),
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+        let outcomes = context
+            .execute_admin(&broker, trims.clone(), ExecutionMode::Apply)
+            .await;
+        let topics = trims.iter().zip(outcomes);
+        context.encode_response(&DeleteRecordsResponse {
+            topics: topics
+                .map(|(trim, outcome)| topic_result(trim, outcome))
+                .collect(),
+            ..DeleteRecordsResponse::default()
+        })
     })
 }
 
-/// Deletes the records of every requested partition, and builds the response. Blocks on the disk.
-fn delete_all_partitions(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    let topics = request.topics.into_iter().map(|requested_topic| {
-        let topic = broker.topic(TopicRef::Name(&requested_topic.name));
-        let partitions = requested_topic
-            .partitions
-            .iter()
-            .map(|partition| match &topic {
-                Ok(topic) if topic.internal => {
-                    partition_result(partition, Err(ErrorCode::InvalidTopicException))
-                }
-                Ok(topic) => {
-                    let cleanup = topic.config().log.cleanup;
-                    let policy_allows_delete = cleanup.delete || !cleanup.compact;
-                    let replica = topic.leader_partition(partition.partition_index);
-                    partition_result(
-                        partition,
-                        delete_partition_records(
-                            broker,
-                            replica,
-                            policy_allows_delete,
-                            partition.offset,
-                        ),
-                    )
-                }
-                Err(error) => partition_result(partition, Err(error.error_code())),
-            });
-        let partitions = partitions.collect();
-        DeleteRecordsTopicResult {
-            name: requested_topic.name,
-            partitions,
-        }
+fn to_trim(topic: &DeleteRecordsTopic) -> DeleteRecords {
+    let new_starts = topic.partitions.iter().map(|partition| {
+        let new_start = (partition.offset != HIGH_WATERMARK).then_some(Offset(partition.offset));
+        (partition.partition_index, new_start)
     });
-    DeleteRecordsResponse {
-        topics: topics.collect(),
-        ..DeleteRecordsResponse::default()
+    DeleteRecords {
+        topic: topic.name.to_string(),
+        new_starts: new_starts.collect(),
     }
 }
 
-/// Deletes a partition's records below `offset`, and returns the new log start offset. Fails unless
-/// `policy_allows_delete`, which comes from the topic's `cleanup.policy`.
-fn delete_partition_records(
-    broker: &Broker,
-    partition: Result<Arc<Partition>, PartitionError>,
-    policy_allows_delete: bool,
-    offset: i64,
-) -> Result<Offset, ErrorCode> {
-    let partition = partition.map_err(|error| error.error_code())?;
-    if !policy_allows_delete {
-        return Err(OffsetError::NotDeletable.error_code());
-    }
-
-    let before_offset = (offset != HIGH_WATERMARK).then_some(Offset(offset));
-    // The service for delayed delivery goes first, as it may object to deleting records that it has
-    // not delivered yet.
-    broker
-        .drivers()
-        .delays
-        .delete_records(&partition, before_offset)
-        .map_err(|error| error.error_code())
-}
-
-fn partition_result(
-    requested: &DeleteRecordsPartition,
-    outcome: Result<Offset, ErrorCode>,
-) -> DeleteRecordsPartitionResult {
-    DeleteRecordsPartitionResult {
-        partition_index: requested.partition_index,
-        low_watermark: outcome.map_or(-1, |start| start.0),
-        error_code: outcome.err().unwrap_or(ErrorCode::None).number(),
+/// The response for one topic. An error of the whole topic goes to each partition.
+fn topic_result(
+    trim: &DeleteRecords,
+    outcome: AdminResult<DeleteRecords>,
+) -> DeleteRecordsTopicResult {
+    let results: Vec<Result<Offset, ErrorCode>> = match outcome {
+        Ok(results) => results
+            .into_iter()
+            .map(|result| result.map_err(|error| error.error_code()))
+            .collect(),
+        Err(error) => vec![Err(error.error_code()); trim.new_starts.len()],
+    };
+    let partitions = trim.new_starts.iter().zip(results);
+    let partitions = partitions.map(|((index, _), result)| DeleteRecordsPartitionResult {
+        partition_index: *index,
+        low_watermark: result.map_or(-1, |start| start.0),
+        error_code: result.err().unwrap_or(ErrorCode::None).number(),
+    });
+    DeleteRecordsTopicResult {
+        name: Str::from(&trim.topic),
+        partitions: partitions.collect(),
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use broker::admin::{DeleteShareOffsets, ExecutionMode};
 use uuid::Uuid;
 use wire::ErrorCode;
 use wire::messages::delete_share_group_offsets::{
@@ -24,7 +25,7 @@ pub(crate) fn handle(
     request: DeleteShareGroupOffsetsRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let group = request.group_id.deep_copy();
+    let group = request.group_id.to_string();
     let names: BTreeSet<String> = request
         .topics
         .iter()
@@ -32,9 +33,10 @@ pub(crate) fn handle(
         .collect();
     Reply::later(async move {
         let mut response = DeleteShareGroupOffsetsResponse::default();
-        match broker
-            .queues()
-            .delete_queues(&group, |name| names.contains(name))
+        let topics = names.clone();
+        let deletion = DeleteShareOffsets { group, topics };
+        match context
+            .execute_one_admin(&broker, deletion, ExecutionMode::Apply)
             .await
         {
             Ok(deleted) => {

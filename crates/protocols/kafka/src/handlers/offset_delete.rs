@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use broker::Image;
-use broker::groups::{DeleteOffsets, GroupReply, GroupRequest, TopicPartitions, TopicResult};
+use broker::admin::ExecutionMode;
+use broker::groups::{DeleteOffsets, TopicPartitions, TopicResult};
 use wire::ErrorCode;
 use wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
@@ -40,21 +41,20 @@ pub(crate) fn handle(
         .iter()
         .map(|topic| missing_partitions(&image, topic))
         .collect();
-    let groups = server.broker.groups().clone();
+    let broker = server.broker.clone();
     Reply::later(async move {
-        let response = match groups
-            .request(GroupRequest::DeleteOffsets(delete_request))
-            .await
-        {
-            GroupReply::DeleteOffsets(Ok(results)) => OffsetDeleteResponse {
+        let outcome = context
+            .execute_one_admin(&broker, delete_request, ExecutionMode::Apply)
+            .await;
+        let response = match outcome {
+            Ok(results) => OffsetDeleteResponse {
                 topics: merge_results(unknown_partitions, results),
                 ..OffsetDeleteResponse::default()
             },
-            GroupReply::DeleteOffsets(Err(error)) => OffsetDeleteResponse {
+            Err(error) => OffsetDeleteResponse {
                 error_code: error.error_code().number(),
                 ..OffsetDeleteResponse::default()
             },
-            other => unreachable!("a deletion of offsets was answered with {other:?}"),
         };
         context.encode_response(&response)
     })

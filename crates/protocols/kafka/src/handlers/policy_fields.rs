@@ -1,7 +1,10 @@
 //! What the handlers for users, ACLs and quotas share.
 
+use std::sync::Arc;
+
 use broker::Broker;
 use broker::access::{Acl, AclFilter, Action, PatternTypeFilter, PolicyChange, ResourceKind};
+use broker::admin::ExecutionMode;
 use wire::{ErrorCode, Str};
 
 use crate::errors::ApiError;
@@ -97,29 +100,19 @@ pub(super) fn validate_changes(broker: &Broker, changes: Vec<PolicyChange>) -> C
 /// Applies changes of users, ACLs or quotas to the access policy in one step. Returns the error
 /// code and message for each change set, which stands for one entry of the request.
 pub(super) async fn apply_change_sets(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     context: &RequestContext,
     change_sets: Vec<ChangeSet>,
+    mode: ExecutionMode,
 ) -> Vec<(i16, Option<Str>)> {
-    // Drop the request's own audit entries, because the broker writes more exact ones for these
-    // changes.
-    if let Some(authorizer) = &context.authorizer {
-        authorizer.skip_audit();
-    }
     let all_changes = change_sets.iter().flatten().flatten().cloned().collect();
-    let mut results = broker
-        .accounts()
-        .change_policy(&context.caller(broker), all_changes)
-        .await
-        .map(Vec::into_iter);
+    let results = context.execute_admin::<PolicyChange>(broker, all_changes, mode);
+    let mut results = results.await.into_iter();
     let mut take_outcome = |changes: Vec<PolicyChange>| {
-        let results = results
-            .as_mut()
-            .map_err(|error| ApiError::from_error(&*error))?;
-        let set_results: Vec<_> = results.take(changes.len()).collect();
+        let set_results: Vec<_> = results.by_ref().take(changes.len()).collect();
         set_results
             .into_iter()
-            .try_for_each(|result| result.map_err(|invalid| ApiError::from_error(&invalid)))
+            .try_for_each(|result| result.map_err(|error| ApiError::from_error(&error)))
     };
     change_sets
         .into_iter()

@@ -4,10 +4,7 @@ use broker::access::Action::{Alter, AlterConfigs, CreateTokens, Describe, Descri
 use broker::access::{Resource, ResourceKind};
 use broker::questions;
 
-use super::{
-    add_error_entries, audited_by_operation, filter_response, reject_if_denied,
-    skip_audit_if_dry_run,
-};
+use super::{add_error_entries, audited_by_operation, filter_response, reject_if_denied};
 use crate::handlers::alter_user_scram_credentials::user_names;
 use crate::handlers::create_delegation_token::token_owner;
 
@@ -48,16 +45,16 @@ rows! {
     SaslHandshakeRequest(_, _) => Ok(None);
     SaslAuthenticateRequest(_, _) => Ok(None);
     DescribeUserScramCredentialsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
-    AlterUserScramCredentialsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), user_names(request) => results, error_entry!(named user));
+    AlterUserScramCredentialsRequest(request, authorizer) => audited_by_operation(check_all_items!(authorizer.check_cluster(Alter), user_names(request) => results, error_entry!(named user)), authorizer);
     DescribeAclsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
-    CreateAclsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), request.creations => results, error_entry!([]));
-    DeleteAclsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), request.filters => filter_results, error_entry!([]));
+    CreateAclsRequest(request, authorizer) => audited_by_operation(check_all_items!(authorizer.check_cluster(Alter), request.creations => results, error_entry!([])), authorizer);
+    DeleteAclsRequest(request, authorizer) => audited_by_operation(check_all_items!(authorizer.check_cluster(Alter), request.filters => filter_results, error_entry!([])), authorizer);
     DescribeClientQuotasRequest(_, authorizer) => check_request!(authorizer.check_cluster(DescribeConfigs));
     AlterClientQuotasRequest(request, authorizer) => {
         let authorization = check_all_items!(authorizer.check_cluster(AlterConfigs), request.entries => entries, |requested, entry, code| {
             (entry.entity, entry.error_code) = (requested.entity.clone(), code);
         });
-        skip_audit_if_dry_run(authorization, request.validate_only, authorizer)
+        audited_by_operation(authorization, authorizer)
     };
     CreateDelegationTokenRequest(request, authorizer) => check_request!(match token_owner(request, &authorizer.caller) {
         owner if owner == authorizer.caller.principal() => Ok(()),

@@ -8,7 +8,10 @@ use wire::messages::offset_fetch::{
 use wire::messages::streams_group_heartbeat::Topology;
 use wire::{ErrorCode, Str};
 
-use super::{Authorization, authorize_items, filter_response, reject_if_denied, take_denied};
+use super::{
+    Authorization, audited_by_operation, authorize_items, filter_response, reject_if_denied,
+    take_denied,
+};
 use crate::authorizer::{AuthResult, RequestAuthorizer};
 use crate::handlers::find_coordinator::{GROUP, TRANSACTION};
 
@@ -83,7 +86,7 @@ rows! {
         })
     });
     DeleteGroupsRequest(request, authorizer) =>
-        check_each_item!(request.groups_names => results, |name| authorizer.check_group(Delete, name), error_entry!(named group_id));
+        audited_by_operation(check_each_item!(request.groups_names => results, |name| authorizer.check_group(Delete, name), error_entry!(named group_id)), authorizer);
 
     OffsetCommitRequest(request, authorizer) => check_each_item!(
         after authorizer.check_group(Read, &request.group_id),
@@ -91,11 +94,11 @@ rows! {
         |topic| authorizer.check_read_filtered(&topic.name, topic.topic_id).map(drop),
         error_entry!([name, topic_id], partitions.partition_index => partitions.partition_index)
     );
-    OffsetDeleteRequest(request, authorizer) => check_request!(authorizer.check_group(Delete, &request.group_id)).and_then(|_| check_each_item!(
+    OffsetDeleteRequest(request, authorizer) => audited_by_operation(check_request!(authorizer.check_group(Delete, &request.group_id)).and_then(|_| check_each_item!(
         request.topics => topics,
         |topic| authorizer.check_topic(Read, &topic.name),
         error_entry!([name], partitions.partition_index => partitions.partition_index)
-    ));
+    )), authorizer);
     OffsetFetchRequest(request, authorizer) => {
         if authorizer.version >= 8 {
             return authorize_batched_offset_fetch(request, authorizer);

@@ -6,7 +6,7 @@ use wire::messages::share_acknowledge::ShareAcknowledgeTopicResponse;
 use wire::messages::share_fetch::ShareFetchableTopicResponse;
 
 use super::topics::name_or_empty;
-use super::{append_to_response, filter_response, take_denied};
+use super::{append_to_response, audited_by_operation, filter_response, take_denied};
 
 rows! {
     // These two handlers run even if no topic is left, because the session's epoch has to advance.
@@ -51,9 +51,9 @@ rows! {
         |topic| authorizer.check_topic(Read, &topic.topic_name),
         error_entry!([topic_name], partitions.partition_index => partitions.partition_index)
     ));
-    DeleteShareGroupOffsetsRequest(request, authorizer) => check_request!(authorizer.check_group(Delete, &request.group_id)).and_then(|_| {
+    DeleteShareGroupOffsetsRequest(request, authorizer) => audited_by_operation(check_request!(authorizer.check_group(Delete, &request.group_id)).and_then(|_| {
         check_each_item!(request.topics => responses, |topic| authorizer.check_topic(Read, &topic.topic_name), error_entry!([topic_name]))
-    });
+    }), authorizer);
 }
 
 /// Only nodes read and write the state.

@@ -50,11 +50,11 @@ rows! {
         |topic| authorizer.check_topic(Read, &topic.name),
         error_entry!([name], partition_indexes => partitions.partition_index)
     );
-    DeleteRecordsRequest(request, authorizer) => check_each_item!(
+    DeleteRecordsRequest(request, authorizer) => audited_by_operation(check_each_item!(
         request.topics => topics,
         |topic| authorizer.check_topic(Delete, &topic.name),
         error_entry!([name], partitions.partition_index => partitions.partition_index { low_watermark: -1 })
-    );
+    ), authorizer);
     MetadataRequest(request, authorizer) => authorize_metadata(request, authorizer);
     // The handler lists only topics with Describe.
     DescribeTopicPartitionsRequest(request, authorizer) => filter_response(

@@ -1,5 +1,6 @@
 //! A node with a login: who gets in, what each user may do, and how much.
 
+mod audit;
 mod logins;
 mod quotas;
 mod shares;

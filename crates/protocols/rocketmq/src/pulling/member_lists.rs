@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, Resource};
+use broker::admin::ResetOffsets;
 use broker::groups::member_list::{Commit, MemberListRequest, MemberListResponse};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -121,19 +122,30 @@ impl RocketAgent {
         commits: Vec<Commit>,
         timeout: Duration,
     ) -> Result<()> {
-        let offsets = commits
-            .iter()
-            .map(|commit| (commit.queue.clone(), commit.offset))
-            .collect();
-        let outcome = self
-            .call_coordinator(group, MemberListRequest::Commit(commits), timeout)
-            .await;
-        // Refresh the cached cluster stats at once, so that admin tools see the new offsets.
-        self.gateway().stats_collector().invalidate();
-        self.audit("ResetOffsets", group, outcome)?;
-        self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets))
-            .await;
-        Ok(())
+        let new_offsets = commits.iter().map(|commit| {
+            let (topic, partition) = &commit.queue;
+            ((topic.to_string(), *partition), commit.offset)
+        });
+        let reset = ResetOffsets {
+            group: group.to_string(),
+            offsets: new_offsets.collect(),
+        };
+
+        let (agent, group) = (self.clone(), group.clone());
+        let commit = async move {
+            let offsets = commits
+                .iter()
+                .map(|commit| (commit.queue.clone(), commit.offset))
+                .collect();
+            agent
+                .call_coordinator(&group, MemberListRequest::Commit(commits), timeout)
+                .await?;
+            agent
+                .notify_all_nodes(Notification::OffsetsReset(group, offsets))
+                .await;
+            Ok(())
+        };
+        self.execute_reset(reset, Box::pin(commit)).await
     }
 
     /// Delivers a reply of RocketMQ's request-reply messaging to the requester's connection on

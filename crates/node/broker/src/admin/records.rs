@@ -1,0 +1,93 @@
+//! The operation that trims the partitions of a topic.
+
+use access::{Action, Resource};
+use records::Offset;
+use replicas::error::PartitionError;
+use replicas::offsets::OffsetError;
+use replicas::{SubmitMode, TopicRef};
+
+use super::operation::{Administration, ChangePlan, DONE, SingleOperation, value_change};
+
+/// Deletes the oldest records of some partitions, which this node has to lead. Returns the new log
+/// start offset of each.
+#[derive(Clone, Debug)]
+pub struct DeleteRecords {
+    /// The topic's name.
+    pub topic: String,
+    /// Each partition with its new log start offset. `None` stands for the high watermark.
+    pub new_starts: Vec<(i32, Option<Offset>)>,
+}
+
+impl DeleteRecords {
+    /// Describes the trim for the audit log. `old_start` returns the log start offset of a
+    /// partition. Those for which it has none are left out.
+    pub fn describe(&self, old_start: impl Fn(i32) -> Option<Offset>) -> ChangePlan {
+        let changes = self.new_starts.iter().filter_map(|(partition, new)| {
+            let old = old_start(*partition)?;
+            let new = new.map_or("end".to_owned(), |new| new.max(old).to_string());
+            let name = format_args!("start of {}-{partition}", self.topic);
+            Some(value_change(name, Some(old.to_string()), Some(new)))
+        });
+        ChangePlan::new(
+            "DeleteRecords",
+            Resource::topic(&self.topic),
+            changes.collect(),
+        )
+    }
+}
+
+impl SingleOperation for DeleteRecords {
+    type Output = Vec<Result<Offset, OffsetError>>;
+    type Error = PartitionError;
+
+    fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
+        vec![(Action::Delete, Resource::topic(&self.topic))]
+    }
+
+    async fn plan(&mut self, admin: &Administration) -> ChangePlan {
+        let topic = admin.replicas.topic(TopicRef::Name(&self.topic)).ok();
+        self.describe(|index| Some(topic.as_ref()?.leader_partition(index).ok()?.log_start()))
+    }
+
+    /// A dry run checks the leadership and the topic's `cleanup.policy`, and returns the present
+    /// log start offsets.
+    async fn apply(
+        self,
+        admin: &Administration,
+        mode: &SubmitMode,
+    ) -> Result<Self::Output, PartitionError> {
+        let topic = admin.replicas.topic(TopicRef::Name(&self.topic))?;
+        if topic.internal {
+            return Err(PartitionError::Internal);
+        }
+
+        let is_dry_run = matches!(mode, SubmitMode::ValidateOnly);
+        let drivers = admin.drivers.clone();
+        let trim = move |(index, new_start)| {
+            let partition = topic.leader_partition(index)?;
+            let cleanup = topic.config().log.cleanup;
+            if cleanup.compact && !cleanup.delete {
+                return Err(OffsetError::NotDeletable);
+            }
+            if is_dry_run {
+                return Ok(partition.log_start());
+            }
+            // The service for delayed delivery goes first, as it may object to deleting records
+            // that it has not delivered yet.
+            drivers.delays.delete_records(&partition, new_start)
+        };
+        // Each partition costs a write to the disk and perhaps a sync.
+        match env::blocking(move || self.new_starts.into_iter().map(trim).collect()).await {
+            Ok(results) => Ok(results),
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        }
+    }
+
+    fn audit_result(results: &Self::Output) -> Option<String> {
+        let errors = Vec::from_iter(results.iter().filter_map(|result| result.as_ref().err()));
+        Some(match errors.first() {
+            None => DONE.to_owned(),
+            Some(first) => format!("{first} ({} of {} partitions)", errors.len(), results.len()),
+        })
+    }
+}
