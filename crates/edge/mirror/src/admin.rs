@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker::SubmitMode;
 use broker::access::{Acl, Action, Resource};
+use broker::admin::{Administration, ChangePlan, ExecutionMode, SingleOperation, value_change};
 use env::clock::{Deadline, sleep, timeout};
 use gateway::admin::{self, AdminRequest, encode_response};
 use gateway::{Agent, Kind, Result, not_found, unavailable};
@@ -93,6 +94,7 @@ impl AdminRequest for MirrorRequest {
 }
 
 /// Performs the requests about mirrors for one caller, and checks its permissions.
+#[derive(Clone)]
 pub(crate) struct MirrorAdmin {
     agent: Agent,
     mirrors: Arc<MirrorService>,
@@ -111,6 +113,83 @@ pub(crate) enum Gaps {
 enum ReverseMode {
     Apply,
     DryRun,
+}
+
+/// The admin operation that changes a mirror.
+struct ChangeMirror {
+    admin: MirrorAdmin,
+    audit_name: &'static str,
+    name: String,
+    /// The change, or why it could not be built. Such an attempt is audited too.
+    change: Result<MirrorChange>,
+}
+
+impl SingleOperation for ChangeMirror {
+    type Output = ();
+    type Error = gateway::Error;
+
+    /// Lists those of the mirror's source, selection and stage that change.
+    async fn plan(&mut self, _: &Administration) -> ChangePlan {
+        let old = self.admin.find_mirror(&self.name).ok();
+        let in_stage = |stage| old.clone().map(|mirror| Mirror { stage, ..mirror });
+        let new = match &self.change {
+            Ok(MirrorChange::Create(mirror, _)) => Some(Mirror::clone(mirror)),
+            Ok(MirrorChange::SetSelection(choice)) => old.clone().map(|mirror| Mirror {
+                choice: choice.clone(),
+                ..mirror
+            }),
+            Ok(MirrorChange::Resume { .. }) => in_stage(MirrorStage::Copying),
+            Ok(MirrorChange::EnterStage(stage)) => in_stage(*stage),
+            Ok(MirrorChange::OpenForWrites(_)) => in_stage(MirrorStage::Opening),
+            Ok(MirrorChange::Delete) => None,
+            _ => old.clone(),
+        };
+
+        let change = |name, to_text: fn(&Mirror) -> String| {
+            value_change(name, old.as_ref().map(to_text), new.as_ref().map(to_text))
+        };
+        let mut changes = vec![
+            change("source", |mirror| mirror.source.clone()),
+            change("topics", |mirror| mirror.choice.topics.join(",")),
+            change("excluded topics", |mirror| mirror.choice.excluded.join(",")),
+            change("groups", |mirror| mirror.choice.groups.join(",")),
+            change("excluded groups", |mirror| {
+                mirror.choice.excluded_groups.join(",")
+            }),
+            change("acls", |mirror| mirror.choice.acls.to_string()),
+            change("schemas", |mirror| mirror.choice.schemas.to_string()),
+            change("stage", |mirror| {
+                format!("{:?}", mirror.stage).to_lowercase()
+            }),
+        ];
+        let [old_rate, new_rate] = [&old, &new].map(|mirror| mirror.as_ref()?.choice.rate);
+        changes.push(value_change("rate", old_rate, new_rate));
+        changes.retain(|change| change.old != change.new);
+        ChangePlan::new(self.audit_name, format_args!("{:.64}", self.name), changes)
+    }
+
+    /// While a mirror copies schemas, their subjects are read-only in the local registry. If the
+    /// change ends that copying, this makes them writable again.
+    async fn apply(self, _: &Administration, mode: &SubmitMode) -> Result<()> {
+        let (admin, name, change) = (self.admin, self.name, self.change?);
+        if !matches!(change, MirrorChange::Create(..)) {
+            admin.find_mirror(&name)?;
+        }
+
+        let locks_subjects = || {
+            admin
+                .find_mirror(&name)
+                .is_ok_and(|mirror| mirror.choice.schemas && mirror.stage != MirrorStage::Promoted)
+        };
+        let had_locked = locks_subjects();
+        admin.mirrors.submit_change_as(mode, &name, change).await?;
+        if had_locked && !locks_subjects() {
+            schemas::unlock_subjects(admin.mirrors.local_clients.connect().await?)
+                .await
+                .map_err(unavailable)?;
+        }
+        Ok(())
+    }
 }
 
 fn validate_selection(choice: Choice) -> Result<Choice> {
@@ -195,43 +274,21 @@ impl MirrorAdmin {
     }
 
     /// Changes the mirror `name`, which only a super user may do. Awaits the future that builds the
-    /// change, submits the change to the controller, and writes the outcome to the audit log as
-    /// `operation`. Returns the mirror's new status.
-    ///
-    /// While a mirror copies schemas, their subjects are read-only in the local registry. If the
-    /// change ends that copying, this makes them writable again.
+    /// change, and executes that under the name `operation`. Returns the mirror's new status.
     async fn apply_change(
         &self,
-        operation: &str,
+        operation: &'static str,
         name: &str,
         change: impl Future<Output = Result<MirrorChange>>,
     ) -> Result<Option<Status>> {
         self.require_super_user()?;
-        let applying = async {
-            let change = Box::pin(change).await?;
-            if !matches!(change, MirrorChange::Create(..)) {
-                self.find_mirror(name)?;
-            }
-
-            let locks_subjects = || {
-                self.find_mirror(name).is_ok_and(|mirror| {
-                    mirror.choice.schemas && mirror.stage != MirrorStage::Promoted
-                })
-            };
-            let had_locked = locks_subjects();
-            let submit_mode = SubmitMode::apply_for(self.agent.caller().login());
-            self.mirrors
-                .submit_change_as(&submit_mode, name, change)
-                .await?;
-            if had_locked && !locks_subjects() {
-                schemas::unlock_subjects(self.mirrors.local_clients.connect().await?)
-                    .await
-                    .map_err(unavailable)?;
-            }
-            Ok(())
+        let operation = ChangeMirror {
+            admin: self.clone(),
+            audit_name: operation,
+            name: name.to_owned(),
+            change: Box::pin(change).await,
         };
-        self.agent
-            .audit(operation, &format!("{name:.64}"), applying.await)?;
+        self.agent.execute(operation, ExecutionMode::Apply).await?;
         Ok(self
             .mirrors
             .status(&self.mirrors.node().image(), name)

@@ -7,6 +7,7 @@ mod dead_letter_queues;
 pub mod definitions;
 mod export;
 pub mod import;
+mod operation;
 pub(crate) mod parameters;
 pub mod policies;
 pub mod publishing;
@@ -122,43 +123,27 @@ impl AmqpAgent {
         if self.gateway().image().topology().has_host(vhost) {
             return Ok(false);
         }
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        self.audit(
-            "AddVirtualHost",
-            vhost,
-            self.queue_manager
-                .change_topology(TopologyRequest::AddHost(vhost.into()))
-                .await,
-        )
+        self.administer(TopologyRequest::AddHost(vhost.into()))
+            .await
     }
 
     /// Sets the type that a virtual host gives to new queues which specify none. Returns whether
     /// the setting has changed.
     pub async fn set_default_queue_type(&self, vhost: &str, queue_type: &str) -> Result<bool> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
         let request = TopologyRequest::SetQuorumDefault(vhost.into(), parse_is_quorum(queue_type)?);
-        if !self.gateway().image().topology().is_changed_by(&request)? {
-            return Ok(false);
-        }
-        self.audit(
-            "SetDefaultQueueType",
-            &format!("{vhost}: {queue_type}"),
-            self.queue_manager.change_topology(request).await,
-        )
+        self.administer(request).await
     }
 
     /// Deletes a virtual host that has no queues, with its exchanges. Returns whether the topology
     /// has changed.
     pub async fn delete_vhost(&self, vhost: &str) -> Result<bool> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        self.require_vhost_exists(Some(vhost))?;
-        self.audit(
-            "DeleteVirtualHost",
-            vhost,
-            self.queue_manager
-                .change_topology(TopologyRequest::DeleteHost(vhost.into()))
-                .await,
-        )
+        let is_deleted = self
+            .administer(TopologyRequest::DeleteHost(vhost.into()))
+            .await?;
+        if !is_deleted {
+            self.require_vhost_exists(Some(vhost))?;
+        }
+        Ok(is_deleted)
     }
 
     /// Lists the exchanges that the caller may describe, in one virtual host or (with `None`) in

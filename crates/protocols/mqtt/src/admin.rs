@@ -6,7 +6,9 @@ pub(crate) mod routes;
 mod subscribing;
 
 use crate::agent::MqttAgent;
+use broker::SubmitMode;
 use broker::access::{Action, QuotaKind};
+use broker::admin::{Administration, ChangePlan, ExecutionMode, SingleOperation};
 use gateway::{Eviction, Kind, Result, incomplete_response, not_found};
 
 use crate::machine::{Branch, Message, Page, Reply, Request, ShardStats, Subscription, Summary};
@@ -16,6 +18,42 @@ use crate::record;
 const EVICTIONS_MAX: usize = 5;
 /// The most sessions in one response.
 const LISTED_SESSIONS_MAX: usize = 1_001;
+
+/// The admin operation that ends the connection or the session of a client.
+struct EndClient {
+    agent: MqttAgent,
+    client_id: String,
+    ending: Ending,
+}
+
+#[derive(Clone, Copy)]
+enum Ending {
+    Connection,
+    Session,
+}
+
+impl SingleOperation for EndClient {
+    type Output = ();
+    type Error = gateway::Error;
+
+    async fn plan(&mut self, _: &Administration) -> ChangePlan {
+        let name = match self.ending {
+            Ending::Connection => "DisconnectMqttClient",
+            Ending::Session => "DeleteMqttSession",
+        };
+        ChangePlan::new(name, &self.client_id, Vec::new())
+    }
+
+    async fn apply(self, _: &Administration, mode: &SubmitMode) -> Result<()> {
+        let (agent, client_id) = (self.agent, self.client_id);
+        agent.require_node_available()?;
+        match (mode, self.ending) {
+            (SubmitMode::ValidateOnly, _) => agent.session(&client_id).await.map(drop),
+            (_, Ending::Connection) => agent.evict_client(&client_id).await,
+            (_, Ending::Session) => agent.evict_and_delete(&client_id).await,
+        }
+    }
+}
 
 impl MqttAgent {
     /// Counts the sessions and the retained messages of the cluster.
@@ -93,7 +131,24 @@ impl MqttAgent {
 
     /// Ends the connection of a client. Its will is published.
     pub async fn disconnect(&self, client_id: &str) -> Result<()> {
-        self.require_cluster_permission(Action::Alter)?;
+        self.end_client(client_id, Ending::Connection).await
+    }
+
+    /// Deletes the session of a client, and ends its connection.
+    pub async fn delete_session(&self, client_id: &str) -> Result<()> {
+        self.end_client(client_id, Ending::Session).await
+    }
+
+    async fn end_client(&self, client_id: &str, ending: Ending) -> Result<()> {
+        let operation = EndClient {
+            agent: self.clone(),
+            client_id: client_id.to_owned(),
+            ending,
+        };
+        self.execute(operation, ExecutionMode::Apply).await
+    }
+
+    async fn evict_client(&self, client_id: &str) -> Result<()> {
         let (summary, _) = self.session(client_id).await?;
         let holder = summary
             .holder
@@ -102,13 +157,12 @@ impl MqttAgent {
             .shard_client
             .evict(holder, Eviction::Operator)
             .await;
-        self.audit("DisconnectMqttClient", client_id, Ok(()))
+        Ok(())
     }
 
     /// Deletes the session of a client. If the client is connected, this first disconnects it, and
     /// then tries again.
-    pub async fn delete_session(&self, client_id: &str) -> Result<()> {
-        self.require_cluster_permission(Action::Alter)?;
+    async fn evict_and_delete(&self, client_id: &str) -> Result<()> {
         for evictions in 0..EVICTIONS_MAX {
             match self
                 .call_session_shard(client_id, Request::Delete(client_id.into()))
@@ -123,7 +177,7 @@ impl MqttAgent {
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),
                 // After an eviction, `NotFound` is a success too: the session may have ended with
                 // its connection.
-                _ => return self.audit("DeleteMqttSession", client_id, Ok(())),
+                _ => return Ok(()),
             }
         }
         Err(Kind::Conflict.error("The client keeps coming back, or its node does not answer."))

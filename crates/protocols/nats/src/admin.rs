@@ -10,12 +10,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use actors::ServiceStats;
-use broker::CreateTopic;
 use broker::access::{Action, Resource};
+use broker::admin::{
+    Administration, ChangePlan, DONE, ExecutionMode, SingleOperation, value_change,
+};
 use broker::internal::ACTORS_TOPIC;
+use broker::{CreateTopic, SubmitMode};
 use gateway::limits::NODE_TIMEOUT;
 use gateway::{Kind, Result, not_found, retry_while_unavailable, unavailable};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use subjects::service::Mode;
 use subjects::{Message, OwnedMessage, headers};
 
@@ -71,20 +75,99 @@ pub(crate) enum StoredData {
     Purge,
 }
 
+/// The admin operation that changes a service. Returns false if there was nothing to delete.
+struct ChangeService {
+    agent: NatsAgent,
+    pattern: String,
+    change: ServiceChange,
+}
+
+enum ServiceChange {
+    Declare(Mode),
+    Delete,
+    /// Deletes what the service's actors have stored.
+    Purge,
+}
+
+impl SingleOperation for ChangeService {
+    type Output = bool;
+    type Error = gateway::Error;
+
+    async fn plan(&mut self, _: &Administration) -> ChangePlan {
+        let image = self.agent.gateway().image();
+        let old = image.services().get(&self.pattern).map(|old| json!(old));
+        let (name, changes) = match &self.change {
+            ServiceChange::Declare(new) => (
+                "DeclareService",
+                vec![value_change("mode", old, Some(json!(new)))],
+            ),
+            ServiceChange::Delete => ("DeleteService", vec![value_change("mode", old, None)]),
+            ServiceChange::Purge => ("PurgeService", Vec::new()),
+        };
+        ChangePlan::new(name, &self.pattern, changes)
+    }
+
+    async fn apply(self, _: &Administration, submit_mode: &SubmitMode) -> Result<bool> {
+        let (agent, pattern) = (self.agent, self.pattern);
+        agent.require_node_available()?;
+        let image = agent.gateway().image();
+        match &self.change {
+            ServiceChange::Declare(mode) => image
+                .services()
+                .check(&pattern, mode)
+                .map(drop)
+                .map_err(|error| Kind::Invalid.error(error))?,
+            ServiceChange::Delete if image.services().get(&pattern).is_none() => return Ok(false),
+            ServiceChange::Delete | ServiceChange::Purge => {}
+        }
+        if matches!(submit_mode, SubmitMode::ValidateOnly) {
+            return Ok(true);
+        }
+
+        let declaration = match self.change {
+            ServiceChange::Declare(mode) => {
+                agent.create_service_topic(&mode).await?;
+                Some(mode)
+            }
+            ServiceChange::Delete => None,
+            ServiceChange::Purge => return agent.purge_actors(&pattern).await,
+        };
+        agent
+            .router
+            .store_declaration(&pattern, declaration)
+            .await?;
+        Ok(true)
+    }
+
+    fn audit_result(is_changed: &bool) -> Option<String> {
+        is_changed.then(|| DONE.to_owned())
+    }
+}
+
 impl NatsAgent {
+    async fn change_service(&self, pattern: &str, change: ServiceChange) -> Result<bool> {
+        let operation = ChangeService {
+            agent: self.clone(),
+            pattern: pattern.to_owned(),
+            change,
+        };
+        self.execute(operation, ExecutionMode::Apply).await
+    }
+
     /// Declares a service, or changes its options. A service turns the messages of a subject
     /// pattern into calls of actors (`Keyed`), periodic pushes (`Timed`) or records of a topic
     /// (`Bound`). Creates the topic that it needs, and returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
-        self.require_cluster_permission(Action::Alter)?;
+        self.change_service(pattern, ServiceChange::Declare(mode))
+            .await
+            .map(drop)
+    }
+
+    /// Creates the topic that a service needs, unless it exists.
+    async fn create_service_topic(&self, mode: &Mode) -> Result<()> {
         let image = self.gateway().image();
         let internal_client = self.router.internal_client();
-        image
-            .services()
-            .check(pattern, &mode)
-            .map_err(|error| Kind::Invalid.error(error))?;
-
-        match &mode {
+        match mode {
             Mode::Keyed(_) => {
                 drop(
                     internal_client
@@ -110,11 +193,7 @@ impl NatsAgent {
                 }
             }
         }
-        self.audit(
-            "DeclareService",
-            pattern,
-            self.router.store_declaration(pattern, Some(mode)).await,
-        )
+        Ok(())
     }
 
     /// Deletes the declaration of the service with this subject pattern. A purge also deletes what
@@ -125,29 +204,26 @@ impl NatsAgent {
         pattern: &str,
         stored_data: StoredData,
     ) -> Result<()> {
-        let purges = stored_data == StoredData::Purge;
-        self.require_cluster_permission(Action::Alter)?;
-        let image = self.gateway().image();
-        let router = &self.router;
-        let mut is_found = image.services().get(pattern).is_some();
-        if is_found {
-            self.audit(
-                "DeleteService",
-                pattern,
-                router.store_declaration(pattern, None).await,
-            )?;
+        let mut is_found = self.change_service(pattern, ServiceChange::Delete).await?;
+        if stored_data == StoredData::Purge {
+            is_found |= self.change_service(pattern, ServiceChange::Purge).await?;
         }
+        is_found
+            .then_some(())
+            .ok_or_else(|| not_found("service", pattern))
+    }
 
-        let shards_to_purge = if purges {
-            image
-                .topic(ACTORS_TOPIC)
-                .map_or(0, |topic| topic.partitions.len())
-        } else {
-            0
-        };
+    /// Deletes what the actors of a service have stored. Returns whether there was anything.
+    async fn purge_actors(&self, pattern: &str) -> Result<bool> {
+        let router = &self.router;
+        let image = self.gateway().image();
+        let shard_count = image
+            .topic(ACTORS_TOPIC)
+            .map_or(0, |topic| topic.partitions.len());
+        let mut is_found = false;
         // The actors are spread over the partitions (shards) of `__actors`, so each leader has to
         // delete its part.
-        for shard_index in (0..).take(shards_to_purge) {
+        for shard_index in (0..).take(shard_count) {
             let purge = || async move {
                 let node = router
                     .shard_leader(shard_index)
@@ -167,12 +243,7 @@ impl NatsAgent {
             // Retries while the shard has no leader that is ready.
             is_found |= retry_while_unavailable(purge).await?;
         }
-
-        match (is_found, purges) {
-            (false, _) => Err(not_found("service", pattern)),
-            (true, true) => self.audit("PurgeService", pattern, Ok(())),
-            (true, false) => Ok(()),
-        }
+        Ok(is_found)
     }
 
     /// Lists the declared services, each with its number of workers and its call stats, summed over

@@ -122,16 +122,8 @@ impl AmqpAgent {
     /// Sets or removes a RabbitMQ parameter, such as a limit or a topic permission. Returns whether
     /// anything has changed. A request without effect is not audited.
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        let subject = format!("{parameter:?}");
-        match self
-            .queue_manager
-            .change_topology(TopologyRequest::SetParameter(parameter))
+        self.administer(TopologyRequest::SetParameter(parameter))
             .await
-        {
-            Ok(false) => Ok(false),
-            outcome => self.audit("SetParameter", &subject, outcome),
-        }
     }
 
     /// Returns the parameter that gives a virtual host the description in `entry`. `None` if it has

@@ -50,15 +50,6 @@ impl From<&Policy> for PolicyDefinition {
 }
 
 impl PolicyDefinition {
-    /// Describes the policy for the audit log.
-    fn audit_subject(&self, policy: &Policy) -> String {
-        format!(
-            "{}: {}",
-            policy.name,
-            serde_json::json!([self.pattern, self.definition])
-        )
-    }
-
     /// Converts the definition to a policy. Fails if `apply-to` is unknown.
     pub fn to_policy(&self) -> Result<Policy> {
         let unknown_scope_error = || {
@@ -77,22 +68,26 @@ impl PolicyDefinition {
 }
 
 impl AmqpAgent {
-    /// Fails unless the caller is an administrator, or a policymaker with a permission in the
-    /// virtual host. The check is strict because a policy can redirect the messages of all queues
-    /// there.
-    fn require_policymaker(&self, vhost: &str) -> Result<()> {
+    /// The resource on which the caller needs `Alter` to change the policies of a virtual host: the
+    /// cluster, unless the caller is a policymaker with a permission in that virtual host. The
+    /// check is strict because a policy can redirect the messages of all queues there.
+    pub(super) fn policy_resource(&self, vhost: &str) -> Resource<'static> {
+        let management = Resource::topic(MANAGEMENT_ACL_TOPIC);
         // The default exchange, whose name is empty, stands for its virtual host in ACLs.
         let has_vhost_permission =
             self.is_allowed_by_pattern(Action::Describe, &AclTarget::exchange(vhost, ""));
-        if has_vhost_permission
-            && self.is_allowed(Action::Alter, Resource::topic(MANAGEMENT_ACL_TOPIC))
-        {
-            Ok(())
+        if has_vhost_permission && self.is_allowed(Action::Alter, management) {
+            management
         } else {
-            self.require(Action::Alter, Resource::CLUSTER).map_err(|error| {
-                error.kind.error("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
-            })
+            Resource::CLUSTER
         }
+    }
+
+    /// Puts the denial of a change of policies, in RabbitMQ's terms, before any other error.
+    fn require_policymaker(&self, vhost: &str) -> Result<()> {
+        let message = "Policies need the tag policymaker and a permission in the virtual host, or an administrator.";
+        self.require(Action::Alter, self.policy_resource(vhost))
+            .map_err(|error| error.kind.error(message))
     }
 
     /// Lists the policies of one virtual host, or (with `None`) of all that the caller may
@@ -123,38 +118,19 @@ impl AmqpAgent {
         Ok(visible.map(|policy| (&**policy).into()).collect())
     }
 
-    /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed. A request
-    /// without effect is not audited.
+    /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed.
     pub async fn set_operator_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        let policy = definition.to_policy()?;
-        let subject = definition.audit_subject(&policy);
-        match self
-            .queue_manager
-            .change_topology(TopologyRequest::SetOperatorPolicy(policy))
-            .await
-        {
-            Ok(false) => Ok(false),
-            outcome => self.audit("SetOperatorPolicy", &subject, outcome),
-        }
+        let request = TopologyRequest::SetOperatorPolicy(definition.to_policy()?);
+        self.administer(request).await
     }
 
     /// Deletes a RabbitMQ operator policy. Fails if there is none of that name.
     pub async fn delete_operator_policy(&self, vhost: &str, name: &str) -> Result<()> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        let policy_name = Name::new(vhost, name);
-        match self
-            .queue_manager
-            .change_topology(TopologyRequest::DeleteOperatorPolicy(policy_name.clone()))
-            .await
-        {
-            Ok(false) => Err(not_found("operator policy", name)),
-            outcome => self.audit(
-                "DeleteOperatorPolicy",
-                &policy_name.to_string(),
-                outcome.map(drop),
-            ),
-        }
+        let request = TopologyRequest::DeleteOperatorPolicy(Name::new(vhost, name));
+        let is_deleted = self.administer(request).await?;
+        is_deleted
+            .then_some(())
+            .ok_or_else(|| not_found("operator policy", name))
     }
 
     /// Adds or replaces a RabbitMQ policy, which sets arguments of the queues and exchanges that it
@@ -167,29 +143,16 @@ impl AmqpAgent {
         if !self.is_allowed(Action::Alter, Resource::CLUSTER) {
             self.require_policy_targets(&policy)?;
         }
-        let subject = definition.audit_subject(&policy);
-        let image = self.gateway().image();
-        match self
-            .queue_manager
-            .change_topology_for(Some(self), &image, TopologyRequest::SetPolicy(policy))
-            .await
-        {
-            Ok(false) => Ok(false),
-            outcome => self.audit("SetPolicy", &subject, outcome),
-        }
+        self.administer(TopologyRequest::SetPolicy(policy)).await
     }
 
     /// Deletes a RabbitMQ policy. Fails if there is none of that name.
     pub async fn delete_policy(&self, vhost: &str, name: &str) -> Result<()> {
         self.require_policymaker(vhost)?;
-        let policy_name = Name::new(vhost, name);
-        match self
-            .queue_manager
-            .change_topology(TopologyRequest::DeletePolicy(policy_name.clone()))
-            .await
-        {
-            Ok(false) => Err(not_found("policy", name)),
-            outcome => self.audit("DeletePolicy", &policy_name.to_string(), outcome.map(drop)),
-        }
+        let request = TopologyRequest::DeletePolicy(Name::new(vhost, name));
+        let is_deleted = self.administer(request).await?;
+        is_deleted
+            .then_some(())
+            .ok_or_else(|| not_found("policy", name))
     }
 }
