@@ -40,8 +40,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 pub(crate) use access::{
-    AclArgs, AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RemoveAclsArgs, SetQuotaArgs,
-    TestAclArgs, UserArgs, UserVerb,
+    AclArgs, AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RemoveAclsArgs, SetPasswordArgs,
+    SetQuotaArgs, TestAclArgs, UserArgs, UserVerb,
 };
 pub(crate) use cert::{AuthorityVerb, CertVerb, DataDirArgs, IssueCertArgs, ReplaceAuthorityArgs};
 pub(crate) use cluster::{

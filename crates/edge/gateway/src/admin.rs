@@ -266,6 +266,9 @@ impl AdminRequest for CertificateRequest {
             CertificateRequest::RevokeTokens { user } => {
                 encode_response(&agent.revoke_tokens(user).await)
             }
+            CertificateRequest::CountTokens { user } => {
+                encode_response(&agent.count_tokens(user).await)
+            }
         }
     }
 }

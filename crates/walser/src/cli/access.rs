@@ -16,7 +16,7 @@ use crate::units;
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
     /// Create a user. The user has no permissions until 'walser acl allow' grants them.
-    Create(PasswordArgs),
+    Create(SetPasswordArgs),
     /// Change a user's password. A new password closes the connections that have used an earlier
     /// one, on all nodes, and revokes the user's tokens.
     Password {
@@ -31,7 +31,7 @@ pub(crate) enum UserVerb {
         #[arg(long)]
         create: bool,
         #[command(flatten)]
-        args: PasswordArgs,
+        args: SetPasswordArgs,
     },
     /// List the users.
     List(ConnectionArgs),
@@ -47,6 +47,9 @@ pub(crate) enum UserVerb {
         /// Revoke the tokens of all users.
         #[arg(long, conflicts_with = "name")]
         all: bool,
+        /// Change nothing, and count the tokens that would be revoked.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -76,6 +79,15 @@ pub(crate) struct PasswordArgs {
     pub(crate) password_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) of: UserArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SetPasswordArgs {
+    /// Change nothing, and say what would change.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) password: PasswordArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -168,6 +180,9 @@ pub(crate) struct AclArgs {
     /// Only for clients from this address, or from a network such as 10.0.0.0/8.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
+    /// Change nothing, and list the ACLs that would be added or removed.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) of: PrincipalArgs,
 }
@@ -236,6 +251,9 @@ pub(crate) struct SetQuotaArgs {
     /// New connections per second; only with --ip.
     #[arg(long, group = "limit", value_name = "RATE", value_parser = parse_quota_limit)]
     pub(crate) connections: Option<QuotaLimit>,
+    /// Change nothing, and list the quotas that would be in force.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) connection: ConnectionArgs,
 }

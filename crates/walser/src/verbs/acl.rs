@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 
 use broker::access::{
-    AMQP_ACL_PREFIX, Acl, Action, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX,
-    PolicyMistake, Resource, ResourceKind, SCHEMA_ACL_PREFIX, WILDCARD, principal_from_input,
-    principal_of,
+    AMQP_ACL_PREFIX, Acl, Action, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, Policy,
+    PolicyChange, PolicyMistake, Resource, ResourceKind, SCHEMA_ACL_PREFIX, WILDCARD,
+    principal_from_input, principal_of,
 };
 use client::{Admin, ClientError, Cluster};
 use insight::permission::{PermissionDecision, PermissionQuery};
@@ -13,6 +13,7 @@ use insight::request::InsightRequest;
 use serde_json::json;
 use wire::ErrorCode;
 
+use super::backlogs::print_dry_run_notice;
 use super::connect;
 use super::recover::NodeClient;
 use super::user::print_result;
@@ -153,7 +154,15 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
         }
     }
 
-    Admin::new(&cluster)
+    let admin = Admin::new(&cluster);
+    if args.dry_run {
+        // Kafka's protocol cannot validate ACLs. A listing at least fails if there can be none.
+        admin.list_acls().await.map_err(explain_security_disabled)?;
+        authorizer.check_syntax(&acls)?;
+        print_dry_run_notice();
+        return print_acls(&acls, &authorizer, &args.of.connection, "would add\n");
+    }
+    admin
         .add_acls(&acls)
         .await
         .map_err(explain_security_disabled)?;
@@ -185,6 +194,17 @@ impl Authorizer {
             super_users = response.unwrap_or_default();
         }
         Ok(Authorizer::Walser { super_users })
+    }
+
+    /// Fails if Walser would reject one of `acls` as malformed. Kafka's rules are not known here.
+    fn check_syntax(&self, acls: &[Acl]) -> Result<(), Failure> {
+        let Authorizer::Walser { .. } = self else {
+            return Ok(());
+        };
+        let policy = Policy::default();
+        acls.iter()
+            .try_for_each(|acl| policy.check(&PolicyChange::AddAcl(acl.clone())))
+            .map_err(|error| Failure::failed(error.to_string()))
     }
 
     /// Returns why `acl` can have no effect on this broker, or `None` if it works.
@@ -298,6 +318,10 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
     }
     if acls.is_empty() {
         return Err(Failure::not_found("nothing was removed"));
+    }
+    if args.dry_run {
+        print_dry_run_notice();
+        return print_acls(&acls, &authorizer, &args.of.connection, "would remove\n");
     }
     admin.remove_acls(&acls).await?;
     print_acls(&acls, &authorizer, &args.of.connection, "removed\n")

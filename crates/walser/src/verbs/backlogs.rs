@@ -223,9 +223,14 @@ pub(super) fn warn_with_list(heading: &str, lines: Vec<String>) {
 /// can end there, after its warnings.
 pub(super) fn stop_if_dry_run(consent: LossConsent) -> bool {
     if consent.dry_run {
-        eprintln!("nothing was changed: --dry-run");
+        print_dry_run_notice();
     }
     consent.dry_run
+}
+
+/// Prints that nothing was changed. That goes to standard error, so that JSON output stays valid.
+pub(super) fn print_dry_run_notice() {
+    eprintln!("nothing was changed: --dry-run");
 }
 
 /// Keeps the first [`LINES_MAX`] lines, and counts the rest in a last line.

@@ -1,14 +1,20 @@
 //! `walser quota ...`
 
+use std::collections::BTreeMap;
+
 use broker::access::{EntityName, QuotaEntity, QuotaKind, WILDCARD};
 use client::Admin;
 use serde_json::json;
 
+use super::backlogs::print_dry_run_notice;
 use super::connect;
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::{QuotaVerb, SetQuotaArgs};
 use crate::failure::Failure;
 use crate::output::Rows;
+
+/// The rates of each entity.
+type Quotas = BTreeMap<QuotaEntity, BTreeMap<QuotaKind, f64>>;
 
 /// Runs a `walser quota` subcommand.
 #[env::boxed(?Send)]
@@ -16,7 +22,8 @@ pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
     match verb {
         QuotaVerb::Set(args) => set(&args).await,
         QuotaVerb::List(connection) => {
-            list(&Admin::new(&connect(&connection).await?), None, &connection).await
+            let admin = Admin::new(&connect(&connection).await?);
+            print_quotas(&admin.list_quotas().await?, None, &connection)
         }
     }
 }
@@ -55,6 +62,19 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     };
 
     let admin = Admin::new(&connect(&args.connection).await?);
+    if args.dry_run {
+        admin.validate_quotas(&entity, &rates).await?;
+        let mut quotas = admin.list_quotas().await?;
+        let planned = quotas.entry(entity.clone()).or_default();
+        for (kind, rate) in rates {
+            match rate {
+                Some(rate) => planned.insert(kind, rate),
+                None => planned.remove(&kind),
+            };
+        }
+        print_dry_run_notice();
+        return print_quotas(&quotas, Some(&entity), &args.connection);
+    }
     admin.set_quotas(&entity, &rates).await?;
 
     // The same words may have been stored as a literal name. No other command could name that
@@ -65,13 +85,13 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
             admin.set_quotas(stored, &removals).await?;
         }
     }
-    list(&admin, Some(&entity), &args.connection).await
+    print_quotas(&admin.list_quotas().await?, Some(&entity), &args.connection)
 }
 
 /// Prints a row for each quota, of all entities or of `only_entity`. The last column says why a
 /// quota can have no effect, and appears only if there is such a quota.
-async fn list(
-    admin: &Admin,
+fn print_quotas(
+    quotas: &Quotas,
     only_entity: Option<&QuotaEntity>,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
@@ -79,9 +99,7 @@ async fn list(
     let name_json = |part: &Option<EntityName>| {
         json!(part.as_ref().map(|name| name.text().unwrap_or(WILDCARD)))
     };
-    for (entity, rates) in admin
-        .list_quotas()
-        .await?
+    for (entity, rates) in quotas
         .iter()
         .filter(|(entity, _)| only_entity.is_none_or(|only_entity| only_entity == *entity))
     {

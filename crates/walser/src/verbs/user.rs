@@ -15,7 +15,7 @@ use super::recover::NodeClient;
 use super::{backlogs, connect, credentials};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::loss_consent::{LossConsent, WithConsent};
-use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
+use crate::cli::{Credentials, OutputFormat, PasswordArgs, SetPasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
@@ -66,8 +66,16 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
         UserVerb::RevokeTokens {
             name,
             all,
+            dry_run,
             connection,
-        } => revoke_tokens(if all { None } else { name }, &connection).await,
+        } => {
+            let user = if all { None } else { name };
+            if dry_run {
+                count_tokens(user, &connection).await
+            } else {
+                revoke_tokens(user, &connection).await
+            }
+        }
         UserVerb::Key(args) => print_signing_key(&args).await,
     }
 }
@@ -75,12 +83,12 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
 /// Creates a user or changes its SCRAM password. Generates and prints a password unless the
 /// operator gives one. `disconnect` says when the user's connections and tokens end too.
 async fn set_password(
-    args: &PasswordArgs,
+    args: &SetPasswordArgs,
     expected: ExpectedUser,
     disconnect: Disconnect,
 ) -> Result<(), Failure> {
-    let UserArgs { name, connection } = &args.of;
-    let supplied_password = read_supplied_password(args)?;
+    let UserArgs { name, connection } = &args.password.of;
+    let supplied_password = read_supplied_password(&args.password)?;
     let is_random = supplied_password.is_none();
     let cluster = connect(connection).await?;
     let admin = Admin::new(&cluster);
@@ -112,6 +120,20 @@ async fn set_password(
         Disconnect::IfChanged => !is_new && is_new_password(name, &password, connection).await?,
         Disconnect::Always => true,
     };
+    if args.dry_run {
+        let action = match (is_new, disconnects) {
+            (true, _) => "create",
+            (false, false) => "change the password of",
+            (false, true) => "change the password, and end the connections and tokens, of",
+        };
+        backlogs::print_dry_run_notice();
+        return print_result(
+            connection,
+            &json!({"user": name, "password": null, "dry_run": true}),
+            &format!("would {action} user '{name}'\n"),
+        );
+    }
+
     // This request also sets the password.
     let has_disconnected = disconnects && admin.reset_password_and_log_out(name, &password).await?;
     if !disconnects {
@@ -255,13 +277,30 @@ async fn revoke_tokens(user: Option<String>, connection: &ConnectionArgs) -> Res
     let count: usize = node
         .call_admin(CertificateRequest::RevokeTokens { user })
         .await?;
-
-    let noun = if count == 1 { "token" } else { "tokens" };
     print_result(
         connection,
         &json!({"revoked": count}),
-        &format!("revoked {count} delegation {noun}\n"),
+        &format!("revoked {}\n", tokens_text(count)),
     )
+}
+
+/// Prints how many tokens [`revoke_tokens`] would revoke.
+async fn count_tokens(user: Option<String>, connection: &ConnectionArgs) -> Result<(), Failure> {
+    let node = NodeClient::connect(connection).await?;
+    let count: usize = node
+        .call_admin(CertificateRequest::CountTokens { user })
+        .await?;
+    backlogs::print_dry_run_notice();
+    print_result(
+        connection,
+        &json!({"revoked": count, "dry_run": true}),
+        &format!("would revoke {}\n", tokens_text(count)),
+    )
+}
+
+fn tokens_text(count: usize) -> String {
+    let noun = if count == 1 { "token" } else { "tokens" };
+    format!("{count} delegation {noun}")
 }
 
 /// Prints the secret key with which a user's RocketMQ clients sign requests. It logs in as the user

@@ -244,23 +244,28 @@ impl Admin {
         entity: &QuotaEntity,
         rates: &[(QuotaKind, Option<f64>)],
     ) -> Result<(), ClientError> {
-        let parts = entity.parts().map(|(kind, name)| EntityData {
-            entity_type: kind.into(),
-            entity_name: name.map(Into::into),
-        });
-        let ops = rates.iter().map(|(kind, rate)| OpData {
-            key: kind.name().into(),
-            value: rate.unwrap_or_default(),
-            remove: rate.is_none(),
-        });
-        let entries = vec![RequestEntryData {
-            entity: parts.collect(),
-            ops: ops.collect(),
-        }];
+        self.alter_quotas(entity, quota_request(entity, rates))
+            .await
+    }
+
+    /// Fails as [`Admin::set_quotas`] would, and changes nothing.
+    pub async fn validate_quotas(
+        &self,
+        entity: &QuotaEntity,
+        rates: &[(QuotaKind, Option<f64>)],
+    ) -> Result<(), ClientError> {
         let request = AlterClientQuotasRequest {
-            entries,
-            validate_only: false,
+            validate_only: true,
+            ..quota_request(entity, rates)
         };
+        self.alter_quotas(entity, request).await
+    }
+
+    async fn alter_quotas(
+        &self,
+        entity: &QuotaEntity,
+        request: AlterClientQuotasRequest,
+    ) -> Result<(), ClientError> {
         self.send_to_controller(request, &entity.to_string(), |response| {
             response.entries.first()?.error_message.clone()
         })
@@ -287,6 +292,29 @@ impl Admin {
         };
         self.send_with_retries(TargetNode::Controller, |_| request.clone(), parse_response)
             .await
+    }
+}
+
+fn quota_request(
+    entity: &QuotaEntity,
+    rates: &[(QuotaKind, Option<f64>)],
+) -> AlterClientQuotasRequest {
+    let parts = entity.parts().map(|(kind, name)| EntityData {
+        entity_type: kind.into(),
+        entity_name: name.map(Into::into),
+    });
+    let ops = rates.iter().map(|(kind, rate)| OpData {
+        key: kind.name().into(),
+        value: rate.unwrap_or_default(),
+        remove: rate.is_none(),
+    });
+    let entries = vec![RequestEntryData {
+        entity: parts.collect(),
+        ops: ops.collect(),
+    }];
+    AlterClientQuotasRequest {
+        entries,
+        validate_only: false,
     }
 }
 

@@ -26,6 +26,11 @@ pub enum CertificateRequest {
         /// The user's name. `None` stands for all users.
         user: Option<String>,
     },
+    /// [`Agent::count_tokens`]
+    CountTokens {
+        /// The user's name. `None` stands for all users.
+        user: Option<String>,
+    },
 }
 
 impl Agent {
@@ -54,6 +59,21 @@ impl Agent {
             .accounts()
             .revoke_tokens(self.caller(), principals)
             .await?)
+    }
+
+    /// Counts the tokens that [`Agent::revoke_tokens`] would revoke.
+    pub async fn count_tokens(&self, user: Option<String>) -> Result<usize> {
+        self.require_cluster_permission(Action::Alter)?;
+        let principal = user.as_deref().map(principal_of);
+        let policy = self.gateway.accounts().newest_policy().await?;
+        let tokens = policy.tokens().values();
+        Ok(tokens
+            .filter(|token| {
+                principal
+                    .as_ref()
+                    .is_none_or(|principal| token.belongs_to(principal))
+            })
+            .count())
     }
 
     /// The ids of the revoked keys, each with the subject of its certificate.
