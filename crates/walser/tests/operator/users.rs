@@ -77,6 +77,16 @@ impl Site {
         done.out
     }
 
+    /// The changes in the audit log of node 1, which has stopped.
+    fn audited_changes(&self) -> Vec<Value> {
+        let path = self.sandbox.path("1/security/audit.log");
+        let log = String::from_utf8(disk().read(&path, 1 << 20).unwrap()).unwrap();
+        let entries = log
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap());
+        entries.filter(|entry| entry["event"] == "change").collect()
+    }
+
     fn admits(&self, certificate: &str) -> bool {
         let login = format!(
             "-b {}.1:19093 --ca 1/security/ca.pem --cert {certificate}",
@@ -369,4 +379,189 @@ fn the_audit_log_has_old_and_new_values_but_no_secret() {
         "{log}"
     );
     assert!(!log.contains("Envelope"), "{log}");
+}
+
+/// Asserts that exactly one audit entry has this value change, and that it has succeeded under the
+/// name `what`. An empty text stands for a value that is not set.
+#[track_caller]
+fn assert_audited(entries: &[Value], [what, name, old, new]: [&str; 4]) {
+    let [old, new] = [old, new].map(|value| (!value.is_empty()).then_some(value));
+    let change = serde_json::json!({"name": name, "old": old, "new": new});
+    let has_change = |entry: &&Value| {
+        entry["changes"]
+            .as_array()
+            .is_some_and(|all| all.contains(&change))
+    };
+    let found = Vec::from_iter(entries.iter().filter(has_change));
+    assert_eq!(found.len(), 1, "{change} in {entries:#?}");
+    assert_eq!(found[0]["what"], what);
+    assert_eq!(found[0]["principal"], "User:admin");
+    assert_eq!(found[0]["result"], "done");
+}
+
+#[test]
+fn each_way_in_writes_the_same_audit_entry() {
+    let site = Site::new(237);
+    let node = site.start(1, "");
+    let admin = basic("admin", PASSWORD);
+    let over_http = |request: &str, body: &str| {
+        let (status, response) = site.http(request, &admin, body);
+        assert!((200..300).contains(&status), "{request}: {response}");
+    };
+    site.as_admin("topic create orders --partitions 1 -r 1");
+    let produced = site.run_as("admin", "topic produce orders", "a\nb\nc\nd\ne\n");
+    assert_eq!(produced.code, 0, "{produced:?}");
+
+    site.as_admin("topic trim orders --before 1 --yes");
+    over_http("POST /api/v1/topics/orders/trim", r#"{"before":2}"#);
+    site.as_admin("group seek one orders --to 3 --yes");
+    site.as_admin("group seek two orders --to 4 --yes");
+    over_http("POST /api/v1/groups/two/reset", r#"{"to":"end"}"#);
+    site.as_admin("group delete one --yes");
+    over_http("DELETE /api/v1/groups/two", "");
+
+    site.as_admin("user create app --password-stdin");
+    over_http("PUT /api/v1/users/app", r#"{"password":"hunter2"}"#);
+    site.as_admin("quota set app --produce 1000");
+    site.as_admin("quota set app --produce 2000");
+    site.as_admin("acl allow app --read --topic orders");
+    site.as_admin("user delete app --yes");
+
+    site.as_admin("amqp policy set limits ^a$ max-length=1 --yes");
+    over_http(
+        "PUT /api/policies/%2F/limits",
+        r#"{"pattern":"^b$","definition":{"max-length":1}}"#,
+    );
+    over_http("PUT /api/vhost-limits/%2F/max-queues", r#"{"value":7}"#);
+    assert_eq!(node.stop(), Some(0));
+
+    let entries = site.audited_changes();
+    let acl = "allow User:app read on topic orders";
+    for expected in [
+        ["DeleteRecords", "start of orders-0", "0", "1"],
+        ["DeleteRecords", "start of orders-0", "1", "2"],
+        ["ResetOffsets", "offset of orders-0", "4", "5"],
+        ["DeleteGroups", "offset of orders-0", "3", ""],
+        ["DeleteGroups", "offset of orders-0", "5", ""],
+        ["ChangePolicy", "SCRAM-SHA-256", "[hidden]", "[hidden]"],
+        ["ChangePolicy", "SCRAM-SHA-256", "[hidden]", ""],
+        ["ChangePolicy", "producer_byte_rate", "1000", "2000"],
+        ["ChangePolicy", "acl", "", acl],
+        ["ChangePolicy", "acl", acl, ""],
+        ["SetPolicy", "pattern", "^a$", "^b$"],
+        ["SetParameter", "max-queues", "", "7"],
+    ] {
+        assert_audited(&entries, expected);
+    }
+    for what in ["DeleteRecords", "DeleteGroups"] {
+        let count = entries.iter().filter(|entry| entry["what"] == what).count();
+        assert_eq!(count, 2, "{what} in {entries:#?}");
+    }
+    assert!(!format!("{entries:?}").contains("hunter2"));
+}
+
+#[test]
+fn each_way_in_demands_the_same_permission() {
+    let site = Site::new(238);
+    let node = site.start(1, "");
+    site.as_admin("topic create orders --partitions 1 -r 1");
+    site.run_as("admin", "topic produce orders", "a\nb\nc\n");
+    site.as_admin("group seek one orders --to start --yes");
+    site.as_admin("group seek two orders --to start --yes");
+    site.as_admin("user create app --password-stdin");
+    site.as_admin("acl allow app --action describe,describe-configs --cluster --topic * --group *");
+
+    let app = basic("app", PASSWORD);
+    for (permission, command, request, body) in [
+        (
+            "delete --topic orders",
+            "topic trim orders --before 1 --yes",
+            "POST /api/v1/topics/orders/trim",
+            r#"{"before":2}"#,
+        ),
+        (
+            "delete --group *",
+            "group delete one --yes",
+            "DELETE /api/v1/groups/two",
+            "",
+        ),
+        (
+            "alter --cluster",
+            "user create kim",
+            "PUT /api/v1/users/lee",
+            r#"{"password":"hunter2"}"#,
+        ),
+    ] {
+        let denied = site.run_as("app", command, "");
+        assert_eq!(denied.code, 4, "{command}: {denied:?}");
+        assert_eq!(site.http(request, &app, body).0, 403, "{request}");
+
+        site.as_admin(&format!("acl allow app --action {permission}"));
+        let allowed = site.run_as("app", command, "");
+        assert_eq!(allowed.code, 0, "{command}: {allowed:?}");
+        let (status, response) = site.http(request, &app, body);
+        assert!((200..300).contains(&status), "{request}: {response}");
+    }
+
+    // Altering the cluster does not include its quotas, and a dry run needs the permission too.
+    for command in [
+        "quota set app --produce 1000",
+        "quota set app --produce 1000 --dry-run",
+    ] {
+        assert_eq!(site.run_as("app", command, "").code, 4, "{command}");
+    }
+    assert_eq!(node.stop(), Some(0));
+}
+
+#[test]
+fn a_dry_run_changes_nothing_and_is_not_audited() {
+    let site = Site::new(239);
+    let node = site.start(1, "");
+    site.as_admin("user create app --password-stdin");
+    site.as_admin("acl allow app --read --topic orders");
+    site.as_admin("quota set app --produce 1000 --consume 1000");
+    let listings = || ["user list", "acl list", "quota list"].map(|line| site.as_admin(line));
+    let before = listings();
+
+    for (command, expected) in [
+        ("acl allow ghost --write --topic orders", "would add"),
+        (
+            "acl deny ghost --write --topic orders -o json",
+            "User:ghost",
+        ),
+        ("acl remove app", "would remove"),
+        ("quota set app --produce 77777", "77777"),
+        ("user create ghost", "would create user 'ghost'"),
+        ("user password app", "end the connections"),
+        ("user revoke-tokens app", "would revoke 0"),
+    ] {
+        let done = site.run_as("admin", &format!("{command} --dry-run"), "");
+        assert_eq!(done.code, 0, "{command}: {done:?}");
+        assert!(done.out.contains(expected), "{command}: {done:?}");
+        assert!(
+            done.err.contains("nothing was changed"),
+            "{command}: {done:?}"
+        );
+    }
+    let remaining = site.as_admin("quota set app --produce none --dry-run");
+    assert!(
+        remaining.contains("consumer_byte_rate") && !remaining.contains("producer"),
+        "{remaining}"
+    );
+    for invalid in [
+        "acl allow ghost --read --topic orders --host nowhere",
+        "quota set app --connections 5",
+        "user create app",
+    ] {
+        let done = site.run_as("admin", &format!("{invalid} --dry-run"), "");
+        assert_ne!(done.code, 0, "{invalid}: {done:?}");
+    }
+
+    assert_eq!(listings(), before);
+    assert_eq!(site.run_as("app", "topic list", "").code, 0);
+    assert_eq!(node.stop(), Some(0));
+    let entries = format!("{:?}", site.audited_changes());
+    for trace in ["ghost", "77777", "remove", "end the logins"] {
+        assert!(!entries.contains(trace), "{trace} in {entries}");
+    }
 }
