@@ -1,12 +1,20 @@
 //! The operation that trims the partitions of a topic.
 
+use std::time::Duration;
+
 use access::{Action, Resource};
+use env::clock::timeout;
+use futures_util::future::join_all;
 use records::Offset;
 use replicas::error::PartitionError;
 use replicas::offsets::OffsetError;
 use replicas::{SubmitMode, TopicRef};
+use replication::{LeadershipLost, Partition};
 
 use super::operation::{Administration, ChangePlan, DONE, SingleOperation, value_change};
+
+/// How long a trim waits for the followers. A dead one leaves the ISR before that.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Deletes the oldest records of some partitions, which this node has to lead. Returns the new log
 /// start offset of each.
@@ -69,18 +77,24 @@ impl SingleOperation for DeleteRecords {
             if cleanup.compact && !cleanup.delete {
                 return Err(OffsetError::NotDeletable);
             }
-            if is_dry_run {
-                return Ok(partition.log_start());
+            if !is_dry_run {
+                // The service for delayed delivery goes first, as it may object to deleting records
+                // that it has not delivered yet.
+                drivers.delays.delete_records(&partition, new_start)?;
             }
-            // The service for delayed delivery goes first, as it may object to deleting records
-            // that it has not delivered yet.
-            drivers.delays.delete_records(&partition, new_start)
+            Ok(partition)
         };
         // Each partition costs a write to the disk and perhaps a sync.
-        match env::blocking(move || self.new_starts.into_iter().map(trim).collect()).await {
-            Ok(results) => Ok(results),
+        let trimming = env::blocking(move || Vec::from_iter(self.new_starts.into_iter().map(trim)));
+        let trimmed = match trimming.await {
+            Ok(results) => results,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+        };
+
+        let confirmations = trimmed
+            .into_iter()
+            .map(async |partition| replicated_log_start(&*partition?).await);
+        Ok(join_all(Vec::from_iter(confirmations)).await)
     }
 
     fn audit_result(results: &Self::Output) -> Option<String> {
@@ -89,5 +103,18 @@ impl SingleOperation for DeleteRecords {
             None => DONE.to_owned(),
             Some(first) => format!("{first} ({} of {} partitions)", errors.len(), results.len()),
         })
+    }
+}
+
+/// The log start offset of a partition, once the next leader would have it too.
+async fn replicated_log_start(partition: &Partition) -> Result<Offset, OffsetError> {
+    let log_start = partition.log_start();
+    let waiting = partition.wait_until_log_start_is_replicated();
+    match timeout(REPLICATION_TIMEOUT, waiting).await {
+        Some(Ok(())) => Ok(log_start),
+        Some(Err(LeadershipLost)) => Err(PartitionError::NotLeader.into()),
+        None => Err(OffsetError::Unavailable(
+            "an in-sync replica has not confirmed the trim".to_owned(),
+        )),
     }
 }

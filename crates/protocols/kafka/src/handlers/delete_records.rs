@@ -2,11 +2,11 @@
 //!
 //! The offset -1 means the high watermark, and an offset above that gets OffsetOutOfRange. A topic
 //! whose cleanup.policy is only `compact` gets PolicyViolation, and an internal topic
-//! InvalidTopicException. The new log start offset is on stable storage before the response is
-//! sent.
+//! InvalidTopicException. The new log start offset is on the stable storage of all in-sync
+//! replicas before the response is sent.
 //!
-//! Gap: the low watermark is the log start offset of this replica alone, and the timeout is
-//! ignored.
+//! Gap: the request's timeout is ignored. After a fixed wait for the followers, the partition gets
+//! KafkaStorageError, which clients retry.
 
 use std::sync::Arc;
 
