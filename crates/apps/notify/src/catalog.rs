@@ -334,7 +334,7 @@ impl NotifyAgent {
                 self.ledgers()
                     .remote
                     .node()
-                    .change_notification_catalog(request),
+                    .change_notification_catalog(request, &self.submit_mode()),
             )
             .await?
             .map_err(|reason| Kind::Invalid.error(reason))?;

@@ -151,9 +151,13 @@ impl NotifyAgent {
             user_hash,
             remote.now_ms(),
         );
-        Box::pin(remote.node().change_notification_catalog(request))
-            .await?
-            .map_err(gateway::unavailable)?;
+        Box::pin(
+            remote
+                .node()
+                .change_notification_catalog(request, &self.submit_mode()),
+        )
+        .await?
+        .map_err(gateway::unavailable)?;
         remote.wait_for_metadata_propagation().await;
         Ok(())
     }

@@ -68,6 +68,13 @@ impl Agent {
         &self.gateway
     }
 
+    /// How to submit a change of the metadata for the caller. The controller then rejects it if the
+    /// caller's login has ended meanwhile.
+    #[must_use]
+    pub fn submit_mode(&self) -> broker::SubmitMode {
+        broker::SubmitMode::apply_for(self.caller().login())
+    }
+
     /// The caller for whom the agent acts.
     #[must_use]
     pub fn caller(&self) -> &Caller {

@@ -283,8 +283,9 @@ impl Node {
         &self,
         pattern: &str,
         mode: Option<metadata::Mode>,
+        submit_mode: &SubmitMode,
     ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
-        self.submit_update(Operation::DeclareService(pattern.to_owned(), mode))
+        self.submit_update(submit_mode.wrap(Operation::DeclareService(pattern.to_owned(), mode)))
             .await
     }
 
@@ -293,8 +294,9 @@ impl Node {
     pub async fn change_notification_catalog(
         &self,
         request: metadata::CatalogRequest,
+        mode: &SubmitMode,
     ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
-        self.submit_update(Operation::ChangeCatalog(Box::new(request)))
+        self.submit_update(mode.wrap(Operation::ChangeCatalog(Box::new(request))))
             .await
     }
 

@@ -11,6 +11,7 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
 use crate::error::QuorumUnavailable;
+use crate::node::SubmitMode;
 use crate::offsets::OffsetError;
 use crate::replicas::Replicas;
 use crate::topics::CreateTopic;
@@ -55,6 +56,7 @@ impl Replicas {
         &self,
         request: TopologyRequest,
         author: Option<metadata::topology::Author>,
+        mode: &SubmitMode,
     ) -> Result<Result<(), TopologyError>, QuorumUnavailable> {
         // A new queue gets a topic, for which the controller has to choose a log directory.
         let directories = self.log_dirs.directory_loads();
@@ -63,7 +65,7 @@ impl Replicas {
             directories,
             author,
         };
-        match self.node.submit(operation).await? {
+        match self.node.submit(mode.wrap(operation)).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),
         }

@@ -134,7 +134,7 @@ impl SingleOperation for ChangeService {
         };
         agent
             .router
-            .store_declaration(&pattern, declaration)
+            .store_declaration(&pattern, declaration, submit_mode)
             .await?;
         Ok(true)
     }
@@ -407,8 +407,9 @@ impl SubjectRouter {
         self: &Arc<SubjectRouter>,
         pattern: &str,
         mode: Option<Mode>,
+        submit_mode: &SubmitMode,
     ) -> Result<()> {
-        Box::pin(self.node().declare_service(pattern, mode))
+        Box::pin(self.node().declare_service(pattern, mode, submit_mode))
             .await?
             .map_err(|error| Kind::Invalid.error(error))?;
         self.wait_for_metadata_propagation().await;

@@ -291,9 +291,10 @@ impl QueueManager {
             }
             _ => request,
         };
+        let mode = client.map_or(broker::SubmitMode::Apply, gateway::Agent::submit_mode);
         self.internal_client
             .replicas
-            .change_topology(request, author)
+            .change_topology(request, author, &mode)
             .await??;
         self.internal_client.wait_for_metadata_propagation().await;
 
@@ -497,3 +498,6 @@ impl QueueManager {
             .leader_partition(partition_index)?)
     }
 }
+
+#[cfg(test)]
+mod tests;

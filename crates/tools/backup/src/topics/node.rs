@@ -109,7 +109,7 @@ impl RestoreRequest {
                     acls: BTreeSet::new(),
                 };
                 change_mirror(
-                    replicas,
+                    agent,
                     mirror_name,
                     MirrorChange::Create(Box::new(mirror), Vec::new()),
                 )
@@ -127,7 +127,7 @@ impl RestoreRequest {
                 agent.audit(
                     "RestoreTopic",
                     &subject,
-                    create_restored_topic(replicas, mirror_name, topic).await,
+                    create_restored_topic(agent, mirror_name, topic).await,
                 )
             }
             RestoreStep::Append(request) => {
@@ -138,7 +138,7 @@ impl RestoreRequest {
             RestoreStep::Discard(topic) if !image.is_restoring(topic) => Ok(()),
             RestoreStep::Discard(topic) => {
                 match replicas
-                    .delete_topics(vec![topic], &broker::SubmitMode::Apply)
+                    .delete_topics(vec![topic], &agent.submit_mode())
                     .await
                     .pop()
                 {
@@ -148,24 +148,26 @@ impl RestoreRequest {
             }
             RestoreStep::Open => {
                 change_mirror(
-                    replicas,
+                    agent,
                     mirror_name,
                     MirrorChange::EnterStage(MirrorStage::Opening),
                 )
                 .await
             }
             RestoreStep::End if mirror.is_none() => Ok(()),
-            RestoreStep::End => change_mirror(replicas, mirror_name, MirrorChange::Delete).await,
+            RestoreStep::End => change_mirror(agent, mirror_name, MirrorChange::Delete).await,
         };
         result.map(|()| None)
     }
 }
 
-async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Result<()> {
+async fn change_mirror(agent: &Agent, mirror: &str, change: MirrorChange) -> Result<()> {
     let operation = Operation::Mirror(MirrorOperation::Change(mirror.to_owned(), change));
-    replicas
-        .node
-        .submit_update(operation)
+    agent
+        .gateway()
+        .internal_client()
+        .node()
+        .submit_update(agent.submit_mode().wrap(operation))
         .await?
         .map_err(|error| Kind::Conflict.error(error))
 }
@@ -176,7 +178,8 @@ async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) 
 /// First applies the deny ACLs of `sources`, the topics that the records come from, to the new
 /// topic. It does the same for `queue_topic`, the AMQP queue that an operator will copy them to. So
 /// the restore exposes no records.
-async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
+async fn create_restored_topic(agent: &Agent, mirror: &str, topic: NewTopic) -> Result<()> {
+    let replicas = &agent.gateway().internal_client().replicas;
     let NewTopic {
         name,
         configs,
@@ -216,12 +219,7 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
         settings: BTreeMap::new(),
         partitions,
     };
-    change_mirror(
-        replicas,
-        mirror,
-        MirrorChange::AdoptTopic(Box::new(adoption)),
-    )
-    .await
+    change_mirror(agent, mirror, MirrorChange::AdoptTopic(Box::new(adoption))).await
 }
 
 /// Appends those of the request's batches that the log lacks, with their original offsets. The
