@@ -5,7 +5,8 @@
 //! `contents` describes what both hold, as that build served it to the function [`contents`]. Since
 //! 4ae1dc5 there is also a [`cluster`], and since 4a70d7a one with the state of the other
 //! [`protocols`]. b71702a adds [`buckets`]. These files never change. Each release adds a
-//! directory.
+//! directory. The texts of 196ed2f, which is 1.0.0, come from a later build that served Kafka's own
+//! clients the same as the release did.
 
 mod archive;
 mod buckets;
@@ -91,11 +92,6 @@ async fn every_protocol_of_b71702a_after_a_kill() {
     protocols::opens("b71702a").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_refuses_to_start_beside_an_old_one_and_changes_nothing() {
-    protocols::refuses_old_node("b71702a").await;
-}
-
 #[tokio::test]
 async fn a_bucket_and_a_mirror_of_b71702a_after_a_kill() {
     buckets::node_opens("b71702a").await;
@@ -104,6 +100,41 @@ async fn a_bucket_and_a_mirror_of_b71702a_after_a_kill() {
 #[tokio::test]
 async fn a_backup_of_b71702a() {
     buckets::backup_restores("b71702a").await;
+}
+
+#[tokio::test]
+async fn data_of_196ed2f_after_a_kill() {
+    opens("196ed2f", "killed").await;
+}
+
+#[tokio::test]
+async fn data_of_196ed2f_after_a_stop() {
+    opens("196ed2f", "stopped").await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_196ed2f_after_a_kill() {
+    cluster::opens("196ed2f").await;
+}
+
+#[tokio::test]
+async fn every_protocol_of_196ed2f_after_a_kill() {
+    protocols::opens("196ed2f").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_refuses_to_start_beside_an_old_one_and_changes_nothing() {
+    protocols::refuses_old_node("196ed2f").await;
+}
+
+#[tokio::test]
+async fn a_bucket_and_a_mirror_of_196ed2f_after_a_kill() {
+    buckets::node_opens("196ed2f").await;
+}
+
+#[tokio::test]
+async fn a_backup_of_196ed2f() {
+    buckets::backup_restores("196ed2f").await;
 }
 
 /// Starts a broker on a copy twice, as the second start reads what the first has written.
