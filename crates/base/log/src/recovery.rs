@@ -14,6 +14,7 @@
 
 mod damage;
 mod epochs;
+mod legacy;
 mod opening;
 mod resume;
 mod segments;

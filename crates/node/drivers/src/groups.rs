@@ -2,6 +2,7 @@
 //! of `__consumer_offsets`.
 
 mod cluster;
+mod legacy;
 mod recovered;
 
 // Front ends use the requests and replies of the state machine.
@@ -346,11 +347,6 @@ fn commit_epoch_if_truncated(
     safety: &metadata::ElectionState,
     commit_epoch: records::LeaderEpoch,
 ) -> Option<records::LeaderEpoch> {
-    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit counts as older
-    // than the partition's first loss of records.
-    let epoch = match commit_epoch {
-        records::LeaderEpoch::NONE => safety.assumed_offset_epoch()?,
-        stored_epoch => stored_epoch,
-    };
+    let epoch = legacy::commit_epoch(safety, commit_epoch)?;
     (safety.last_loss_epoch() > epoch).then_some(epoch)
 }

@@ -12,6 +12,7 @@ mod agent;
 mod codec;
 mod connection;
 mod driver;
+mod legacy;
 mod limits;
 pub mod machine;
 mod metrics;

@@ -201,9 +201,7 @@ impl LogRecovery<'_> {
 
         let checksum = index::checksum(segment_file.base_offset, &offsets, &times);
         let matches_checksum = self.stored_index_checksum == Some(checksum);
-        // An older version wrote no checksum. Trust its index files only if the log was closed
-        // cleanly.
-        if !matches_checksum && (self.stored_index_checksum.is_some() || !self.is_clean) {
+        if !matches_checksum && !self.accepts_index_without_checksum() {
             return;
         }
 

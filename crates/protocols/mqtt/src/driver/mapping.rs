@@ -1,5 +1,4 @@
-//! The partitions that the topic mappings (`Rule`) cover, and whether stored offsets in them are
-//! still valid.
+//! The partitions that the topic mappings (`Rule`) cover.
 
 use std::sync::Arc;
 
@@ -44,17 +43,6 @@ pub(crate) fn mapped_partitions(
 
     partitions.sort_unstable_by_key(|partition| partition.id);
     partitions
-}
-
-/// The epoch for offsets that an earlier release has stored without one, if the log may have lost
-/// its end since.
-pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
-    Some(
-        id.in_image(&node.image())?
-            .election_state
-            .assumed_offset_epoch()?
-            .0,
-    )
 }
 
 /// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped

@@ -18,7 +18,7 @@ use super::mapping::{self, MappedPartition};
 use crate::limits::MAINTENANCE_PERIOD;
 use crate::machine::{Retainable, RetainedMessage, ScanStart, ScannedRecord};
 use crate::metrics::Dropped;
-use crate::record;
+use crate::{legacy, record};
 
 /// The pause after a read that has reached the end of the log.
 const LINGER: Duration = Duration::from_millis(50);
@@ -71,10 +71,9 @@ fn next_action(
 ) -> ScanAction {
     let mut need = ScanAction::Nothing;
     shard_client.local_shards.update_all(|shard, _, _| {
-        // An earlier release stored offsets without their leader epoch.
         if shard.epoch(*id).is_none()
             && shard.next_scan_offset(*id).is_some()
-            && let Some(epoch) = mapping::legacy_offset_epoch(shard_client.node(), *id)
+            && let Some(epoch) = legacy::offset_epoch(shard_client.node(), *id)
         {
             shard.set_epoch(*id, epoch);
         }

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::message::PartitionOffsets;
 use super::session::SessionTask;
+use crate::legacy;
 
 /// The first byte of a value.
 const VERSION: u8 = 0;
@@ -74,11 +75,10 @@ pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Decodes a stored value `T`, and the trailer `U` that follows it. The trailer holds the fields
-/// that later releases have added, and is the default if it is missing.
+/// Decodes a stored value `T`, and the trailer `U` with the fields that later releases have added.
 pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
     value: &[u8],
 ) -> Option<(T, U)> {
     let (value, trailer) = postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()?;
-    Some((value, postcard::from_bytes(trailer).unwrap_or_default()))
+    Some((value, legacy::trailer_or_default(trailer)))
 }

@@ -500,13 +500,9 @@ impl MqttAgent {
 
         let image = self.gateway().image();
         let config = self.gateway().config();
-        // Release 4a70d7a has stored only the id of the topic.
-        let by_id = || {
-            image
-                .topic_by_id(partition.topic_id())
-                .map(|topic| &topic.name)
-        };
-        let topic = topic.as_ref().or_else(by_id);
+        let topic = topic
+            .as_ref()
+            .or_else(|| crate::legacy::retained_topic(&image, *partition));
         let topic = topic.unwrap_or(&config.mqtt.rule_for(&message.name).topic);
         self.is_authorized(Action::Read, &message.name, topic)
     }

@@ -14,6 +14,7 @@ use gateway::{AbortOnDrop, Kind, PartitionId, Result};
 
 use super::{CurrentChunk, EpochCheck, KeyedSubscription, Session};
 use crate::driver::mapping::{self, MappedPartition};
+use crate::legacy;
 use crate::machine::{Epochs, PartitionOffsets, partition_value};
 
 /// How long a reconnecting client waits for fetchers that have not yet found a truncation.
@@ -76,11 +77,8 @@ impl Session {
                     .latest_valid_epoch(partition, *epoch)
                     .is_none()
             };
-            // An earlier release stored offsets without their leader epoch.
-            let legacy_epoch =
-                || mapping::legacy_offset_epoch(self.shard_client().node(), partition);
             let Some(epoch) = partition_value(stored_epochs, partition)
-                .or_else(legacy_epoch)
+                .or_else(|| legacy::offset_epoch(self.shard_client().node(), partition))
                 .filter(may_be_truncated)
             else {
                 continue;
