@@ -119,14 +119,11 @@ fn apply_selection_args(args: SelectionArgs, current: Choice) -> Choice {
     }
 }
 
-/// Returns the name of the mirror that keeps a topic read-only. `None` also from a broker that
-/// knows no mirrors.
+/// Returns the name of the mirror that keeps a topic read-only. `None` also from a broker that is
+/// not Walser.
 pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
     let node = cluster.connect_to_any().await.ok()?;
-    // Only a Walser node of this feature level or a later one is asked.
-    node.versions()
-        .feature(wire::WALSER)
-        .filter(|level| *level >= broker::read::STORED_ISOLATION_FEATURE_LEVEL)?;
+    node.versions().feature(wire::WALSER)?;
     let request = MirrorRequest::Of(topic.to_owned()).encode();
     admin::decode_response(
         &node
