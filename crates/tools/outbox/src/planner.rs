@@ -6,6 +6,7 @@
 //! its first batch was surely not stored.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +71,37 @@ pub(crate) enum Attempt {
     Resend,
 }
 
+/// Why a row is on hold. The database stores it as text, and its statements go by the suffix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum HoldReason {
+    /// The row or its topic's name is invalid.
+    Invalid(String),
+    /// The broker has rejected the row, but an earlier attempt may have stored it.
+    MaybeStored(String),
+    /// Its topic does not exist.
+    TopicMissing(String),
+    /// Its topic exists, but rejects all records.
+    TopicRejects(String),
+}
+
+impl HoldReason {
+    /// Whether the relay retries the row by itself, because only its topic is at fault.
+    pub(crate) fn is_retried(&self) -> bool {
+        matches!(self, Self::TopicMissing(_) | Self::TopicRejects(_))
+    }
+}
+
+impl fmt::Display for HoldReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(error) => f.write_str(error),
+            Self::MaybeStored(error) => write!(f, "{error}; {MAYBE_STORED_SUFFIX}"),
+            Self::TopicMissing(error) => write!(f, "{error}; {AUTO_RETRY_SUFFIX}"),
+            Self::TopicRejects(error) => write!(f, "{error}; {WAITING_SUFFIX}"),
+        }
+    }
+}
+
 /// What has become of a batch.
 #[derive(Clone, Debug)]
 pub(crate) enum SendOutcome {
@@ -77,7 +109,7 @@ pub(crate) enum SendOutcome {
     /// The broker does not know its producer or its topic any more.
     StaleProducer,
     /// The broker has rejected the whole batch, for a reason that applies to every row.
-    AllRejected(String),
+    AllRejected(HoldReason),
     /// The broker has rejected some rows. `record_errors` has their indexes in the batch, and is
     /// empty if it does not say which.
     RecordsRejected {
@@ -92,7 +124,7 @@ pub(crate) struct QueueUpdate {
     pub published_rows: Vec<i64>,
     /// The rows to put on hold, by number. A rejected row has its reason. A row that only follows a
     /// rejected one of its key has none.
-    pub rows_on_hold: Vec<(i64, Option<String>)>,
+    pub rows_on_hold: Vec<(i64, Option<HoldReason>)>,
     /// The batches whose outcome is unknown. They stay in the database's list.
     pub unresolved_batches: Vec<PlannedBatch>,
     /// The topics that have rejected some rows. The next rounds leave them out, so that they cannot
@@ -101,7 +133,7 @@ pub(crate) struct QueueUpdate {
 }
 
 /// A topic, or why it cannot be used.
-pub(crate) type TopicLookup = Result<Arc<Topic>, String>;
+pub(crate) type TopicLookup = Result<Arc<Topic>, HoldReason>;
 type PartitionKey = (Arc<str>, i32);
 
 /// The search for the rows that have made a batch fail, by halving the batch size of its partition.
@@ -172,10 +204,10 @@ impl BatchPlanner {
                 _ if row.is_blocked || key.is_some_and(|key| blocked_keys.contains(&key)) => {
                     Err(None)
                 }
-                _ if row.bytes > ROW_BYTES_MAX => Err(Some(format!(
+                _ if row.bytes > ROW_BYTES_MAX => Err(Some(HoldReason::Invalid(format!(
                     "the row has more than {} MiB",
                     ROW_BYTES_MAX >> 20
-                ))),
+                )))),
                 lookup => lookup.as_ref().map_err(|reason| Some(reason.clone())),
             };
 
@@ -285,14 +317,17 @@ impl BatchPlanner {
             } => {
                 update.rejecting_topics.push(batch.topic.clone());
                 let on_hold_before = update.rows_on_hold.len();
-                let hold_entry =
-                    |(index, reason): (usize, _)| Some((*batch.rows.get(index)?, Some(reason)));
+                let hold_entry = |(index, reason): (usize, _)| {
+                    Some((*batch.rows.get(index)?, Some(HoldReason::Invalid(reason))))
+                };
                 update
                     .rows_on_hold
                     .extend(record_errors.into_iter().filter_map(hold_entry));
                 if update.rows_on_hold.len() == on_hold_before {
                     if batch.rows.len() == 1 {
-                        update.rows_on_hold.push((last_row_number, Some(reason)));
+                        update
+                            .rows_on_hold
+                            .push((last_row_number, Some(HoldReason::Invalid(reason))));
                     }
                     let rows_max = batch.rows.len().div_ceil(2);
                     self.bisections.insert(

@@ -335,7 +335,14 @@ impl<'a> OutboxQueue<'a> {
         let (rows_on_hold, reasons): (Vec<i64>, Vec<Option<String>>) = update
             .rows_on_hold
             .iter()
-            .map(|(row, reason)| (*row, reason.as_ref().map(|reason| reason.replace('\0', ""))))
+            .map(|(row, reason)| {
+                (
+                    *row,
+                    reason
+                        .as_ref()
+                        .map(|reason| reason.to_string().replace('\0', "")),
+                )
+            })
             .unzip();
         let client = &self.database.client;
         let unresolved_batches = batches_to_json(&update.unresolved_batches)?;

@@ -20,9 +20,7 @@ use crate::error::OutboxError;
 use crate::limits::{HEARTBEAT, PAUSES, RETRY_PAUSE, STANDBY_PAUSE, STOP_WAIT, WARNING_PAUSE};
 use crate::metrics::{self, RelayCounters, increment};
 use crate::options::Options;
-use crate::planner::{
-    AUTO_RETRY_SUFFIX, Attempt, BatchPlanner, PlannedBatch, QueueUpdate, QueuedRow, WAITING_SUFFIX,
-};
+use crate::planner::{Attempt, BatchPlanner, HoldReason, PlannedBatch, QueueUpdate, QueuedRow};
 use crate::queue::OutboxQueue;
 use crate::schema::RelayTables;
 use crate::sending::{BatchSender, find_row};
@@ -317,29 +315,26 @@ impl Publisher<'_> {
         let reasons = update
             .rows_on_hold
             .iter()
-            .filter_map(|(_, reason)| reason.as_deref());
-        // The suffix of a row's error text says whether the relay retries it automatically.
-        if reasons
-            .clone()
-            .any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX))
-        {
+            .filter_map(|(_, reason)| reason.as_ref());
+        if reasons.clone().any(HoldReason::is_retried) {
             self.next_retry
                 .get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
         }
-        let (wait_reasons, reasons): (Vec<&str>, Vec<&str>) =
-            reasons.partition(|reason| reason.ends_with(WAITING_SUFFIX));
+        let (wait_reasons, reasons): (Vec<_>, Vec<_>) =
+            reasons.partition(|reason| matches!(reason, HoldReason::TopicRejects(_)));
         if let Some(reason) = wait_reasons
             .iter()
+            .map(ToString::to_string)
             .min()
-            .filter(|reason| **reason != self.last_wait_reason)
+            .filter(|reason| *reason != self.last_wait_reason)
         {
             tracing::warn!(
                 reason,
                 "rows wait for their topic; 'walser outbox status' lists them"
             );
-            (*reason).clone_into(&mut self.last_wait_reason);
+            self.last_wait_reason = reason;
         }
-        if let Some(first_reason) = reasons.first() {
+        if let Some(first_reason) = reasons.first().map(ToString::to_string) {
             tracing::warn!(
                 rows = reasons.len(),
                 first_reason,

@@ -11,10 +11,7 @@ use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::{ApiKey, ErrorCode};
 
 use crate::limits::{BROKER_WAIT, MISSING_TOPICS_MAX, NEW_TOPIC_WAIT, PAUSES, TOPIC_BYTES_MAX};
-use crate::planner::{
-    AUTO_RETRY_SUFFIX, Attempt, MAYBE_STORED_SUFFIX, PlannedBatch, QueuedRow, SendOutcome,
-    TopicLookup, WAITING_SUFFIX,
-};
+use crate::planner::{Attempt, HoldReason, PlannedBatch, QueuedRow, SendOutcome, TopicLookup};
 
 /// Looks up topics and sends batches for the active relay.
 pub(crate) struct BatchSender<'a> {
@@ -42,13 +39,13 @@ fn is_record_error(error: &ClientError) -> bool {
     )
 }
 
-/// The error text for all rows of a topic that the broker rejects. Its suffix says whether the
-/// relay retries: always, unless the topic's name is invalid.
-fn topic_error_text(error: &ClientError) -> String {
+/// The reason for all rows of a topic that the broker rejects.
+fn topic_hold_reason(error: &ClientError) -> HoldReason {
+    let text = error.to_string();
     match error.code() {
-        Some(ErrorCode::InvalidTopicException) => error.to_string(),
-        _ if is_unknown_topic(error) => format!("{error}; {AUTO_RETRY_SUFFIX}"),
-        _ => format!("{error}; {WAITING_SUFFIX}"),
+        Some(ErrorCode::InvalidTopicException) => HoldReason::Invalid(text),
+        _ if is_unknown_topic(error) => HoldReason::TopicMissing(text),
+        _ => HoldReason::TopicRejects(text),
     }
 }
 
@@ -84,14 +81,9 @@ impl<'a> BatchSender<'a> {
             .zip(lookups.into_iter().collect::<Result<Vec<_>, _>>()?)
             .collect();
 
-        // The reason for a missing topic ends with `AUTO_RETRY_SUFFIX`. So does `WAITING_SUFFIX`,
-        // which marks an existing topic that rejects records.
-        let is_missing = |reason: &String| {
-            reason.ends_with(AUTO_RETRY_SUFFIX) && !reason.ends_with(WAITING_SUFFIX)
-        };
         let missing = topics
             .iter()
-            .filter(|(_, lookup)| lookup.as_ref().is_err_and(is_missing));
+            .filter(|(_, lookup)| matches!(lookup, Err(HoldReason::TopicMissing(_))));
         let free_slots = MISSING_TOPICS_MAX - self.missing_topics.len();
         self.missing_topics
             .extend(missing.take(free_slots).map(|(name, _)| (*name).to_owned()));
@@ -106,20 +98,24 @@ impl<'a> BatchSender<'a> {
     async fn resolve_topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
         let name = format!("{}{suffix}", self.topic_prefix);
         let result = match name.len() {
-            _ if suffix.is_empty() => return Ok(Err("the row names no topic".to_owned())),
+            _ if suffix.is_empty() => {
+                return Ok(Err(HoldReason::Invalid(
+                    "the row names no topic".to_owned(),
+                )));
+            }
             0..=TOPIC_BYTES_MAX if self.missing_topics.contains(suffix) => {
                 self.cluster.topic(&name).await
             }
             0..=TOPIC_BYTES_MAX => self.cluster.topic_or_create(&name).await,
             _ => {
-                return Ok(Err(format!(
+                return Ok(Err(HoldReason::Invalid(format!(
                     "a topic's name has at most {TOPIC_BYTES_MAX} bytes"
-                )));
+                ))));
             }
         };
         match result {
             Err(error) if is_unknown_topic(&error) || is_permanent_rejection(&error) => {
-                Ok(Err(topic_error_text(&error)))
+                Ok(Err(topic_hold_reason(&error)))
             }
             result => result.map(Ok),
         }
@@ -176,7 +172,7 @@ impl<'a> BatchSender<'a> {
         } else if !is_permanent_rejection(&error) {
             return Err(error);
         } else if attempt == Attempt::Resend && self.may_be_stored(batch, &topic_partition).await? {
-            SendOutcome::AllRejected(format!("{reason}; {MAYBE_STORED_SUFFIX}"))
+            SendOutcome::AllRejected(HoldReason::MaybeStored(reason))
         } else if error.is_producer_state_lost() {
             SendOutcome::StaleProducer
         } else if is_record_error(&error) || violates_policy {
@@ -185,7 +181,7 @@ impl<'a> BatchSender<'a> {
                 record_errors,
             }
         } else {
-            SendOutcome::AllRejected(topic_error_text(&error))
+            SendOutcome::AllRejected(topic_hold_reason(&error))
         };
         Ok((outcome, attempt))
     }

@@ -35,6 +35,41 @@ const FIXED_BYTES_MAX: usize = (1 << 31) - 9;
 
 type Object = Map<String, Value>;
 
+/// Why a type is invalid.
+enum TypeError {
+    /// The clause names no field yet.
+    Plain(String),
+    /// The clause begins with the innermost field that it is about.
+    InField(String),
+}
+
+impl TypeError {
+    /// Prefixes the clause with the field that it is about. The innermost field says enough.
+    fn in_field(self, record: &str, field: &str) -> TypeError {
+        let TypeError::Plain(problem) = self else {
+            return self;
+        };
+        TypeError::InField(format!(
+            "field {}.{}: {problem}",
+            excerpt(record),
+            excerpt(field)
+        ))
+    }
+}
+
+impl<T: AsRef<str>> From<T> for TypeError {
+    fn from(problem: T) -> TypeError {
+        TypeError::Plain(problem.as_ref().to_owned())
+    }
+}
+
+impl From<TypeError> for String {
+    fn from(error: TypeError) -> String {
+        let (TypeError::Plain(problem) | TypeError::InField(problem)) = error;
+        problem
+    }
+}
+
 /// Parses Avro schemas. Each error is a clause in lower case.
 #[derive(Default)]
 pub(super) struct Parser {
@@ -67,11 +102,8 @@ impl Parser {
                     for field in &record.fields {
                         defaults::check_default(&self.types, Some(id), field, &mut self.budget)
                             .map_err(|problem| {
-                                with_field_context(
-                                    self.types.get(id).short_name(),
-                                    &field.name,
-                                    &problem,
-                                )
+                                TypeError::Plain(problem)
+                                    .in_field(self.types.get(id).short_name(), &field.name)
                             })?;
                     }
                 }
@@ -93,12 +125,12 @@ impl Parser {
     }
 
     /// Parses one type. `namespace` is that of the enclosing named type.
-    fn parse_type(&mut self, json: &Value, namespace: &str) -> Result<TypeId, String> {
+    fn parse_type(&mut self, json: &Value, namespace: &str) -> Result<TypeId, TypeError> {
         match json {
-            Value::String(name) => self.resolve_type_name(name, namespace),
+            Value::String(name) => Ok(self.resolve_type_name(name, namespace)?),
             Value::Object(object) => self.parse_object_type(object, namespace),
             Value::Array(branches) if branches.iter().any(Value::is_array) => {
-                Err("a union has another union as a branch".to_owned())
+                Err("a union has another union as a branch".into())
             }
             Value::Array(branches) => {
                 let ids = branches
@@ -110,7 +142,8 @@ impl Parser {
             _ => Err(format!(
                 "a type is a name, an object or an array, not {}",
                 describe_value(json)
-            )),
+            )
+            .into()),
         }
     }
 
@@ -163,7 +196,7 @@ impl Parser {
     }
 
     /// Parses a type that is written as a JSON object, and defines its name if it has one.
-    fn parse_object_type(&mut self, object: &Object, namespace: &str) -> Result<TypeId, String> {
+    fn parse_object_type(&mut self, object: &Object, namespace: &str) -> Result<TypeId, TypeError> {
         let type_name =
             string_property(object, "type").ok_or("a type needs \"type\" with a string")?;
         let required = |key| {
@@ -191,7 +224,7 @@ impl Parser {
             (_, Some(named)) => self.parse_record(object, &named.name)?,
             _ => match TypeKind::primitive_from_name(type_name) {
                 Some(kind) => kind,
-                None => return self.resolve_type_name(type_name, namespace),
+                None => return Ok(self.resolve_type_name(type_name, namespace)?),
             },
         };
 
@@ -211,7 +244,8 @@ impl Parser {
             return Err(with_type_context(format!(
                 "the property {} does not fit a long",
                 excerpt(key)
-            )));
+            ))
+            .into());
         }
 
         let logical = LogicalType::from_properties(&kind, &properties);
@@ -221,7 +255,7 @@ impl Parser {
             properties,
             logical,
         });
-        if is_named { self.define(id) } else { Ok(id) }
+        Ok(if is_named { self.define(id)? } else { id })
     }
 
     /// Reads the name, the doc and the aliases of a record, an enum or a fixed type. `type_name`
@@ -271,7 +305,7 @@ impl Parser {
     }
 
     /// Parses the fields of the record `name`.
-    fn parse_record(&mut self, object: &Object, name: &Name) -> Result<TypeKind, String> {
+    fn parse_record(&mut self, object: &Object, name: &Name) -> Result<TypeKind, TypeError> {
         let is_error = string_property(object, "type") == Some("error");
         let missing_error = |what| format!("the record {} needs {what}", excerpt(&name.0));
         let list = object.get("fields").and_then(Value::as_array);
@@ -286,11 +320,7 @@ impl Parser {
             let (object, field_name) =
                 named_field.ok_or_else(|| missing_error("a \"name\" for each field"))?;
             let field = self.parse_field(object, field_name, name.namespace());
-            fields.push(
-                field.map_err(|problem| {
-                    with_field_context(name.simple_name(), field_name, &problem)
-                })?,
-            );
+            fields.push(field.map_err(|error| error.in_field(name.simple_name(), field_name))?);
         }
 
         let positions =
@@ -315,7 +345,7 @@ impl Parser {
         object: &Object,
         name: &str,
         namespace: &str,
-    ) -> Result<Field, String> {
+    ) -> Result<Field, TypeError> {
         check_identifier(name)?;
         let id = self.parse_type(object.get("type").ok_or("it needs a \"type\"")?, namespace)?;
         let order = object
@@ -325,7 +355,7 @@ impl Parser {
             None | Some("ascending") => None,
             Some("descending") => Some("descending"),
             Some("ignore") => Some("ignore"),
-            _ => return Err("\"order\" must be ascending, descending or ignore".to_owned()),
+            _ => return Err("\"order\" must be ascending, descending or ignore".into()),
         };
 
         let field = Field {
@@ -343,17 +373,9 @@ impl Parser {
             properties: custom_properties(object, &FIELD_KEYS),
         };
         // `None`: the enclosing record is still being parsed, and has no id yet.
-        defaults::check_default(&self.types, None, &field, &mut self.budget).map(|()| field)
+        defaults::check_default(&self.types, None, &field, &mut self.budget)?;
+        Ok(field)
     }
-}
-
-/// Prefixes an error with the field that it is about, unless it names one already.
-fn with_field_context(record: &str, field: &str, problem: &str) -> String {
-    // The innermost field says enough.
-    if problem.starts_with("field ") {
-        return problem.to_owned();
-    }
-    format!("field {}.{}: {problem}", excerpt(record), excerpt(field))
 }
 
 /// Parses the symbols and the default of an enum.

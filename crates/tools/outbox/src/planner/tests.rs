@@ -22,7 +22,10 @@ fn topics(partitions: i32) -> HashMap<&'static str, TopicLookup> {
     };
     HashMap::from([
         ("t", Ok(Arc::new(topic))),
-        ("gone", Err("no such topic".to_owned())),
+        (
+            "gone",
+            Err(HoldReason::TopicMissing("no such topic".to_owned())),
+        ),
     ])
 }
 
@@ -136,14 +139,14 @@ fn rows_that_cannot_be_sent_are_held_with_their_followers() {
     let reasons: Vec<_> = verdicts
         .rows_on_hold
         .iter()
-        .map(|it| (it.0, it.1.as_deref()))
+        .map(|it| (it.0, it.1.as_ref().map(ToString::to_string)))
         .collect();
     assert_eq!(
         reasons,
         [
-            (1, Some("the row has more than 30 MiB")),
+            (1, Some("the row has more than 30 MiB".to_owned())),
             (2, None),
-            (3, Some("no such topic"))
+            (3, Some(format!("no such topic; {AUTO_RETRY_SUFFIX}")))
         ]
     );
     assert_eq!(batches[0].rows, [4]);
@@ -151,7 +154,7 @@ fn rows_that_cannot_be_sent_are_held_with_their_followers() {
 
 #[test]
 fn a_sequence_number_that_may_be_used_is_never_given_to_other_rows() {
-    let refused = || SendOutcome::AllRejected("denied".to_owned());
+    let refused = || SendOutcome::AllRejected(HoldReason::TopicRejects("denied".to_owned()));
     for (outcome, attempt, is_kept) in [
         (refused(), Attempt::First, true),
         (refused(), Attempt::Resend, false),
