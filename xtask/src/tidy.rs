@@ -55,7 +55,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("link", &["env", "wire", "client"]),
     ("metadata", &["env", "records", "subjects", "fields", "templates", "log", "shared-map", "access", "link"]),
     ("replication", &["link", "env", "records", "log", "client", "metadata"]),
-    ("coordinators", &["deadlines", "records", "names", "access", "metadata"]),
+    ("coordinators", &["deadlines", "records", "wire", "names", "access", "metadata"]),
     ("actors", &["deadlines", "subjects", "share"]),
     ("ledger", &["deadlines", "templates", "share"]),
     ("registry", &["share"]),

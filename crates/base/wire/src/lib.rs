@@ -13,7 +13,7 @@
 //!   length.
 //! - Decoding does not copy texts or payloads. [`Str`] and `Bytes` fields are slices of the
 //!   received frame and keep all of it in memory. To keep one for longer than the request, copy it
-//!   ([`Str::deep_copy`], `Bytes::copy_from_slice`).
+//!   ([`Str::deep_copy`], `Bytes::copy_from_slice`). Only [`Reader::from_slice`] copies.
 //! - Encoding first computes the exact size and then allocates once. Payloads ([`Records`]) are
 //!   passed on as pieces without copying.
 //!

@@ -23,7 +23,9 @@ pub const fn budget_of(len: usize) -> usize {
 /// Reads a message from start to end.
 #[derive(Debug)]
 pub struct Reader<'a> {
-    frame: &'a Bytes,
+    frame: &'a [u8],
+    /// The owner of `frame`, if decoded values can share its memory.
+    shared: Option<&'a Bytes>,
     position: usize,
     end: usize,
     array_bytes: usize,
@@ -34,9 +36,18 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Starts at the first byte.
     pub fn new(frame: &'a Bytes) -> Self {
+        Reader {
+            shared: Some(frame),
+            ..Reader::from_slice(frame)
+        }
+    }
+
+    /// Like [`Reader::new`], but decoded texts and byte fields are copies.
+    pub fn from_slice(frame: &'a [u8]) -> Self {
         let budget = budget_of(frame.len());
         Reader {
             frame,
+            shared: None,
             position: 0,
             end: frame.len(),
             array_bytes: 0,
@@ -100,14 +111,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads `len` bytes, sharing the frame's memory.
+    /// Reads `len` bytes, sharing the frame's memory if it can.
     pub fn read_bytes(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         let start = self.position;
-        self.take(len)?;
-        Ok(self.frame.slice(start..self.position))
+        let bytes = self.take(len)?;
+        Ok(match self.shared {
+            Some(frame) => frame.slice(start..self.position),
+            None => Bytes::copy_from_slice(bytes),
+        })
     }
 
-    /// Reads `len` bytes as text, sharing the frame's memory.
+    /// Reads `len` bytes as text, sharing the frame's memory if it can.
     pub fn read_str(&mut self, len: usize) -> Result<Str, DecodeError> {
         match Str::from_utf8(self.read_bytes(len)?) {
             Ok(text) => Ok(text),

@@ -40,6 +40,19 @@ pub trait Sink {
     }
 }
 
+/// Copies everything into one buffer. Only for messages without external payloads.
+impl Sink for Vec<u8> {
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+
+    fn put_shared(&mut self, bytes: &Bytes) {
+        self.extend_from_slice(bytes);
+    }
+
+    fn put_external(&mut self, _token: u32, _len: u32) {}
+}
+
 /// A sink that only counts bytes.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Counter {

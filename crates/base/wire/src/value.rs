@@ -19,7 +19,7 @@ use crate::text::Str;
 mod tests;
 
 /// The longest text, in all versions.
-const TEXT_LEN_MAX: usize = 0x7fff;
+pub const TEXT_LEN_MAX: usize = 0x7fff;
 
 /// Initial allocation for a long array, in bytes. It grows as entries are decoded.
 const INITIAL_ARRAY_BYTES: usize = 4096;
@@ -316,6 +316,44 @@ impl LengthPrefix {
             return reader.fail(DecodeReason::Length(i32::try_from(len).unwrap_or(i32::MAX)));
         }
         Ok(Some(len))
+    }
+}
+
+/// Encodes a borrowed text like a [`Str`].
+///
+/// # Errors
+/// If it is longer than [`TEXT_LEN_MAX`].
+pub fn encode_str<S: Sink>(text: &str, sink: &mut S, version: Version) -> Result<(), EncodeError> {
+    LengthPrefix::Int16.write_len(Some(text.len()), sink, version, "text")?;
+    sink.put(text.as_bytes());
+    Ok(())
+}
+
+/// Decodes a text or null like an `Option<Str>`, but borrows it.
+///
+/// # Errors
+/// If the bytes are neither.
+pub fn decode_nullable_str<'a>(
+    reader: &mut Reader<'a>,
+    version: Version,
+) -> Result<Option<&'a str>, DecodeError> {
+    let Some(len) = LengthPrefix::Int16.read_len(reader, version)? else {
+        return Ok(None);
+    };
+    match str::from_utf8(reader.take(len)?) {
+        Ok(text) => Ok(Some(text)),
+        Err(_) => reader.fail(DecodeReason::Utf8),
+    }
+}
+
+/// Decodes the declared length of an array, for a caller that decodes the entries itself.
+///
+/// # Errors
+/// If the length is invalid, or the array is null.
+pub fn decode_array_len(reader: &mut Reader<'_>, version: Version) -> Result<usize, DecodeError> {
+    match LengthPrefix::Int32.read_len(reader, version)? {
+        Some(len) => Ok(len),
+        None => reader.fail(DecodeReason::Null),
     }
 }
 

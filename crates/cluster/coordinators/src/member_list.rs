@@ -33,7 +33,7 @@ use crate::limits::{
     MEMBER_FILTER_BYTES_MAX, MEMBER_LIST_FILTER_BYTES_MAX, MEMBER_LIST_LOCKS_MAX,
     MEMBER_LIST_MEMBERS_MAX,
 };
-use crate::schema::cursor::MalformedRecord;
+use crate::schema::stored::MalformedRecord;
 use crate::timers::Timer;
 
 /// How often a node renews the membership of each of its clients.

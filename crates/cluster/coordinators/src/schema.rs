@@ -7,21 +7,19 @@
 //! | group | key 2, value 0 to 4 | key 2, value 3 |
 //!
 //! Keys above 2 are reported as unknown. [`crate::managed`] decodes those of its groups.
-//!
-//! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared
-//! count is used for an allocation.
 
-pub(crate) mod cursor;
 pub(crate) mod group_metadata;
 pub(crate) mod offset_commit;
+pub(crate) mod stored;
 pub(crate) mod subscription;
 
-pub use cursor::MalformedRecord;
 pub use group_metadata::{GroupMetadata, MemberMetadata, group_key};
 pub use offset_commit::{OffsetKey, decode_offset, encode_offset, offset_key};
+pub use stored::MalformedRecord;
 pub use subscription::subscribed_topics;
 
-use cursor::Reader;
+use stored::{read, read_string};
+use wire::Reader;
 
 /// A decoded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,14 +37,14 @@ pub enum Key {
 /// # Errors
 /// The key has a known version and is malformed.
 pub fn decode_key(bytes: &[u8]) -> Result<Key, MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    match reader.i16()? {
+    let mut reader = Reader::from_slice(bytes);
+    match read::<i16>(&mut reader)? {
         0 | 1 => Ok(Key::Offset(OffsetKey {
-            group: reader.string()?.to_owned(),
-            topic: reader.string()?.to_owned(),
-            partition: reader.i32()?,
+            group: read_string(&mut reader)?.to_owned(),
+            topic: read_string(&mut reader)?.to_owned(),
+            partition: read(&mut reader)?,
         })),
-        2 => Ok(Key::Group(reader.string()?.to_owned())),
+        2 => Ok(Key::Group(read_string(&mut reader)?.to_owned())),
         version => Ok(Key::Unknown(version)),
     }
 }

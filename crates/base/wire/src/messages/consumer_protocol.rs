@@ -99,24 +99,8 @@ fn from_payload<M: Message>(mut payload: Bytes) -> Result<M, DecodeError> {
 /// Encodes a consumer protocol payload: the version, followed by the message.
 fn to_payload<M: Message>(message: &M, version: i16) -> Result<Bytes, EncodeError> {
     let size = message.measure(version)?.total();
-    let mut payload = VecSink(Vec::with_capacity(size + size_of::<i16>()));
+    let mut payload = Vec::with_capacity(size + size_of::<i16>());
     payload.put(&version.to_be_bytes());
     message.encode_to(version, &mut payload)?;
-    Ok(Bytes::from(payload.0))
-}
-
-/// A sink that copies everything into one buffer.
-struct VecSink(Vec<u8>);
-
-impl Sink for VecSink {
-    fn put(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
-    }
-
-    fn put_shared(&mut self, bytes: &Bytes) {
-        self.put(bytes);
-    }
-
-    /// The messages in this file have no external payloads.
-    fn put_external(&mut self, _token: u32, _len: u32) {}
+    Ok(Bytes::from(payload))
 }

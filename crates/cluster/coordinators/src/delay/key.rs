@@ -1,8 +1,6 @@
 //! The key that orders the timers of a log.
 
-use records::{Offset, Timestamp};
-
-use crate::schema::cursor::{MalformedRecord, Reader};
+use records::{Cursor, Offset, Timestamp};
 
 /// Timers fire in the order of their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +17,8 @@ impl FiringKey {
         original_offset: Offset::MAX,
     };
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<FiringKey, MalformedRecord> {
-        Ok(FiringKey {
+    pub(super) fn decode(reader: &mut Cursor<'_>) -> Option<FiringKey> {
+        Some(FiringKey {
             due_time: Timestamp(reader.i64()?),
             original_offset: Offset(reader.i64()?),
         })

@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use records::{Offset, Timestamp};
+use records::{Cursor, Offset, Timestamp};
 
 use super::key::FiringKey;
 use super::limits::{ENDS_REMEMBERED, HALVES_MAX, RECALLS_MAX};
 use super::owners::EntryOwners;
-use crate::schema::cursor::Reader;
 
 /// A change to a half record (a RocketMQ transactional message that awaits its commit or rollback),
 /// or the recall of a delayed record. It is stored as a hidden record.
@@ -249,12 +248,12 @@ impl PendingMessages {
     /// Each entry has a due time, an offset, and how often the broker has asked the producer for
     /// the outcome. A negative count marks a recall.
     pub(super) fn decode(
-        reader: &mut Reader<'_>,
+        reader: &mut Cursor<'_>,
         snapshot_offset: Offset,
     ) -> Option<PendingMessages> {
         let mut pending = PendingMessages::default();
-        while let Ok(key) = FiringKey::decode(reader) {
-            match i16::try_from(reader.i64().ok()?).ok()? {
+        while let Some(key) = FiringKey::decode(reader) {
+            match i16::try_from(reader.i64()?).ok()? {
                 // A snapshot can only refer to records before it.
                 _ if !(Offset::ZERO..snapshot_offset).contains(&key.original_offset) => {
                     return None;

@@ -7,8 +7,8 @@
 use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::{
     Attributes, Batch, BatchBuilder, BatchError, BatchHeader, BuildError, Codec, CodecError,
-    EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Record, RecordError, Timestamp,
-    recompress_section, varint,
+    Cursor, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Record, RecordError,
+    Timestamp, recompress_section, varint,
 };
 
 use super::key::FiringKey;
@@ -16,7 +16,6 @@ use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
 use super::pending::{HalfOutcome, PendingMessageChange};
 use super::selection::{SelectedTimer, TimerAction};
 use super::timers::{DelayTimer, DelayTimers, TimerCheckpoint};
-use crate::schema::cursor::Reader;
 
 /// The name of the header that hides a record from consumers. Its value is called the label.
 /// Without an author, this header is no longer than the one it replaces.
@@ -359,14 +358,14 @@ fn parse_hidden_record(
     stored_bytes: u32,
 ) -> Option<HiddenRecord<'_>> {
     let (&kind, fields) = hidden_label(&record)?.split_first()?;
-    let mut reader = Reader::new(fields);
+    let mut reader = Cursor(fields);
     match kind {
         KIND_WAITING | KIND_MOVED => {
-            let due = Timestamp(reader.i64().ok()?);
+            let due = Timestamp(reader.i64()?);
             // A record that was copied to the end of the log keeps its original offset, which
             // orders records with equal due times.
             let original_offset = if kind == KIND_MOVED {
-                Offset(reader.i64().ok()?)
+                Offset(reader.i64()?)
             } else {
                 offset
             };
@@ -384,7 +383,6 @@ fn parse_hidden_record(
         }
         // A checkpoint can only cover records before it.
         KIND_CHECKPOINT => TimerCheckpoint::decode(&mut reader)
-            .ok()
             .filter(|checkpoint| checkpoint.end_offset <= offset)
             .map(HiddenRecord::Checkpoint),
         KIND_SNAPSHOT => Some(HiddenRecord::Snapshot(record.value?, offset)),
@@ -398,18 +396,14 @@ fn parse_hidden_record(
 /// Parses a stored change to a half record (an uncommitted transactional message): its creation, a
 /// check-back with its producer, or its outcome. Also parses a recall, which cancels the delivery
 /// of a delayed record. `None` if `kind` is unknown or the fields are malformed.
-fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<PendingMessageChange> {
+fn parse_pending_change(kind: u8, reader: &mut Cursor<'_>) -> Option<PendingMessageChange> {
     match kind {
-        KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64().ok()?))),
-        KIND_CHECKED => FiringKey::decode(reader)
-            .ok()
-            .map(PendingMessageChange::Checked),
-        KIND_RECALLED => FiringKey::decode(reader)
-            .ok()
-            .map(PendingMessageChange::Recalled),
+        KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64()?))),
+        KIND_CHECKED => FiringKey::decode(reader).map(PendingMessageChange::Checked),
+        KIND_RECALLED => FiringKey::decode(reader).map(PendingMessageChange::Recalled),
         KIND_ENDED => {
-            let half_offset = Offset(reader.i64().ok()?);
-            let outcome_code = reader.i64().ok()?;
+            let half_offset = Offset(reader.i64()?);
+            let outcome_code = reader.i64()?;
             let mut outcomes = [
                 HalfOutcome::Committed,
                 HalfOutcome::RolledBack,

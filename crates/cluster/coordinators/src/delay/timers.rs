@@ -13,12 +13,11 @@
 
 use std::ops::Range;
 
-use records::{Offset, Timestamp};
+use records::{Cursor, Offset, Timestamp};
 
 use super::key::FiringKey;
 use super::limits::{DELAY_MS_MAX, MARKS_MAX, SPANS_MAX};
 use super::pending::PendingMessages;
-use crate::schema::cursor::{MalformedRecord, Reader};
 
 /// The timer of a delayed record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,8 +88,8 @@ impl TimerCheckpoint {
         ]
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TimerCheckpoint, MalformedRecord> {
-        Ok(TimerCheckpoint {
+    pub(super) fn decode(reader: &mut Cursor<'_>) -> Option<TimerCheckpoint> {
+        Some(TimerCheckpoint {
             end_offset: Offset(reader.i64()?),
             last_key: FiringKey::decode(reader)?,
         })
@@ -133,12 +132,12 @@ impl TimerSpan {
             .map(|(count, other)| count + other);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<TimerSpan, MalformedRecord> {
+    fn decode(reader: &mut Cursor<'_>) -> Option<TimerSpan> {
         let start = Offset(reader.i64()?);
         let end = Offset(reader.i64()?);
         let first = FiringKey::decode(reader)?;
         let bytes = reader.i64()?.cast_unsigned();
-        Ok(TimerSpan {
+        Some(TimerSpan {
             start,
             end,
             earliest_key: first,
@@ -377,11 +376,11 @@ impl DelayTimers {
     /// uncommitted transactional messages and the cancelled deliveries.
     #[must_use]
     pub fn from_snapshot(snapshot: &[u8], snapshot_offset: Offset) -> Option<DelayTimers> {
-        let mut reader = Reader::new(snapshot);
-        let scanned_end = Some(Offset(reader.i64().ok()?))
-            .filter(|scanned_end| *scanned_end <= snapshot_offset)?;
+        let mut reader = Cursor(snapshot);
+        let scanned_end =
+            Some(Offset(reader.i64()?)).filter(|scanned_end| *scanned_end <= snapshot_offset)?;
         let mut read_count = |max| {
-            usize::try_from(reader.i64().ok()?)
+            usize::try_from(reader.i64()?)
                 .ok()
                 .filter(|len| *len <= max)
         };
@@ -395,7 +394,6 @@ impl DelayTimers {
         for _ in 0..checkpoint_count {
             timers.checkpoints.push(
                 TimerCheckpoint::decode(&mut reader)
-                    .ok()
                     .filter(|checkpoint| checkpoint.end_offset <= snapshot_offset)?,
             );
         }
@@ -407,7 +405,7 @@ impl DelayTimers {
             };
             timers
                 .spans
-                .push(TimerSpan::decode(&mut reader).ok().filter(is_in_order)?);
+                .push(TimerSpan::decode(&mut reader).filter(is_in_order)?);
         }
 
         timers.pending = PendingMessages::decode(&mut reader, snapshot_offset)?;

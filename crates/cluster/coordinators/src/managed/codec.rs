@@ -1,11 +1,14 @@
-//! Kafka's flexible encoding, by type. `schema` builds the records from it.
+//! Maps the types of managed groups to Kafka's flexible encoding. `schema` builds the records
+//! from it.
 
 use super::member::{ClassicMetadata, Endpoint};
 use super::topology::{Copartition, InternalTopic, Subtopology, Topology};
 use crate::group::protocol::Protocol;
-use crate::schema::cursor::{MalformedRecord, Reader, put_varint};
+use crate::schema::stored::{FLEXIBLE, MalformedRecord};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use wire::Reader;
+use wire::value::{decode_array_len, decode_nullable_str};
 
 /// A value in a record.
 pub(super) trait Field: Sized {
@@ -25,7 +28,7 @@ pub(super) fn get<T: Field>(reader: &mut Reader<'_>) -> Result<T, MalformedRecor
 }
 
 fn put_size(out: &mut Vec<u8>, size: usize) {
-    put_varint(out, u32::try_from(size).unwrap_or(u32::MAX));
+    wire::Sink::put_uvarint(out, u32::try_from(size).unwrap_or(u32::MAX));
 }
 
 /// The tagged fields that end a structure. Only one tag is kept, whose number is below 128.
@@ -51,15 +54,18 @@ impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
     /// Reads the tagged fields of a flexible structure, and keeps only the one with the tag
     /// `NUMBER`.
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-        let mut value = None;
-        reader.tagged_fields(|tag, bytes| {
-            // A single zero is null.
-            if tag == u32::from(NUMBER) && bytes != [0] {
-                value = Some(get(&mut Reader::new(bytes))?);
+        let mut bytes = None;
+        reader.tagged(|tag, field| {
+            if tag == u32::from(NUMBER) {
+                bytes = Some(field.take(field.remaining())?);
             }
-            Ok(())
+            Ok(false)
         })?;
-        Ok(Self(value))
+        match bytes {
+            // A single zero is null.
+            None | Some([0]) => Ok(Self(None)),
+            Some(bytes) => Ok(Self(Some(get(&mut Reader::from_slice(bytes))?))),
+        }
     }
 }
 
@@ -79,8 +85,7 @@ macro_rules! numbers {
             }
 
             fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-                let bytes = reader.take(size_of::<Self>())?.try_into();
-                bytes.map(Self::from_be_bytes).map_err(|_| MalformedRecord::Truncated)
+                Ok(Self::from_be_bytes(reader.read_array()?))
             }
         }
     )+};
@@ -93,7 +98,7 @@ impl Field for [u8; 16] {
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-        reader.uuid()
+        Ok(reader.read_array()?)
     }
 }
 
@@ -104,7 +109,7 @@ impl Field for Arc<str> {
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-        reader.compact_string().map(Self::from)
+        get::<Option<Self>>(reader)?.ok_or(MalformedRecord::InvalidLength)
     }
 }
 
@@ -117,7 +122,7 @@ impl Field for Option<Arc<str>> {
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-        Ok(reader.compact_nullable_string()?.map(Arc::from))
+        Ok(decode_nullable_str(reader, FLEXIBLE)?.map(Arc::from))
     }
 }
 
@@ -132,7 +137,7 @@ macro_rules! lists {
             fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
                 // Nothing is allocated by the count. If it is wrong, decoding reaches the end of
                 // the bytes.
-                let count = reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)?;
+                let count = decode_array_len(reader, FLEXIBLE)?;
                 (0..count).map(|_| get::<T>(reader)).collect()
             }
         }
@@ -180,7 +185,7 @@ impl Field for Option<Endpoint> {
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
-        (reader.i8()? >= 0).then(|| get(reader)).transpose()
+        (get::<i8>(reader)? >= 0).then(|| get(reader)).transpose()
     }
 }
 

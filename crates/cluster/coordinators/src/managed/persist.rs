@@ -11,7 +11,7 @@ use super::member::{CurrentAssignment, ManagedMember};
 use super::schema::{self, RecordKey, RecordType};
 use crate::effects::record::CoordinatorRecord;
 use crate::group::context::Context;
-use crate::schema::cursor::MalformedRecord;
+use crate::schema::stored::MalformedRecord;
 use crate::timers::Timers;
 use records::Timestamp;
 use std::sync::Arc;

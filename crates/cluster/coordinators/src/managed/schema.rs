@@ -16,8 +16,9 @@ use super::share_topics::ShareTopic;
 use super::topology::Topology;
 use crate::config::GroupConfig;
 use crate::error::GroupError;
-use crate::schema::cursor::{MalformedRecord, Reader, put_string};
+use crate::schema::stored::{MalformedRecord, put_string, read, read_string};
 use std::sync::Arc;
+use wire::Reader;
 
 /// What a record holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,8 +70,8 @@ impl<'a> RecordKey<'a> {
     /// Decodes the key of a record of a consumer, share or streams group. `None` for the keys of
     /// other records.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, MalformedRecord> {
-        let mut reader = Reader::new(bytes);
-        let key_version = reader.i16()?;
+        let mut reader = Reader::from_slice(bytes);
+        let key_version: i16 = read(&mut reader)?;
         let record_types = RecordType::OF_MEMBER
             .into_iter()
             .chain(RecordType::OF_GROUP);
@@ -84,9 +85,9 @@ impl<'a> RecordKey<'a> {
             return Ok(None);
         };
 
-        let group = reader.string()?;
+        let group = read_string(&mut reader)?;
         let member = if RecordType::OF_MEMBER.contains(&record_type) {
-            reader.string()?
+            read_string(&mut reader)?
         } else {
             ""
         };
@@ -147,8 +148,8 @@ pub(super) fn encode_value(fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 /// A reader for the fields of a value.
 pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, MalformedRecord> {
-    let mut reader = Reader::new(value);
-    match reader.i16()? {
+    let mut reader = Reader::from_slice(value);
+    match read::<i16>(&mut reader)? {
         0 => Ok(reader),
         version => Err(MalformedRecord::UnknownVersion(version)),
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::RocketMqQueue;
 use crate::effects::record::CoordinatorRecord;
-use crate::schema::cursor::MalformedRecord;
+use crate::schema::stored::MalformedRecord;
 
 /// The type of the keys. It is far from Kafka's, whose tools skip it.
 const KEY_TYPE: [u8; 2] = 20_000_i16.to_be_bytes();

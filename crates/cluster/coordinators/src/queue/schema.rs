@@ -7,9 +7,11 @@
 
 use records::delivery::{DeadLetterAttempt, QueueId, QueueState, StateRange};
 use records::{LeaderEpoch, Offset, Timestamp};
+use wire::value::decode_array_len;
+use wire::{Reader, Sink};
 
 use crate::effects::record::CoordinatorRecord;
-use crate::schema::cursor::{MalformedRecord, Reader, put_string, put_varint};
+use crate::schema::stored::{FLEXIBLE, MalformedRecord, put_string, read, read_string};
 
 /// The size of a snapshot without its group id and ranges, rounded up.
 pub(super) const SNAPSHOT_BYTES: usize = 80;
@@ -50,18 +52,18 @@ pub(super) fn encode_key(kind: StateRecordType, group: &str, id: QueueId) -> Vec
 pub(super) fn decode_key(
     bytes: &[u8],
 ) -> Result<(StateRecordType, &str, QueueId), MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    let kind = match reader.i16()? {
+    let mut reader = Reader::from_slice(bytes);
+    let kind = match read::<i16>(&mut reader)? {
         0 => StateRecordType::Snapshot,
         1 => StateRecordType::Update,
         other => return Err(MalformedRecord::UnknownVersion(other)),
     };
     Ok((
         kind,
-        reader.string()?,
+        read_string(&mut reader)?,
         QueueId {
-            topic: reader.uuid()?,
-            partition: reader.i32()?,
+            topic: reader.read_array()?,
+            partition: read(&mut reader)?,
         },
     ))
 }
@@ -86,10 +88,7 @@ impl StateRecordValue {
             out.extend(self.write_timestamp.0.to_be_bytes().repeat(2));
         }
 
-        put_varint(
-            &mut out,
-            u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX),
-        );
+        out.put_uvarint(u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
         for (first, last, delivery_state, deliveries, (token, until)) in
             state.ranges.iter().map(StateRange::to_fields)
         {
@@ -128,46 +127,42 @@ impl StateRecordValue {
         id: QueueId,
         bytes: &[u8],
     ) -> Result<StateRecordValue, MalformedRecord> {
-        let mut reader = Reader::new(bytes);
-        match reader.i16()? {
+        let mut reader = Reader::from_slice(bytes);
+        match read::<i16>(&mut reader)? {
             0 => {}
             other => return Err(MalformedRecord::UnknownVersion(other)),
         }
 
-        let snapshot_epoch = reader.i32()?;
+        let snapshot_epoch = read(&mut reader)?;
         let mut write_timestamp = Timestamp::NONE;
         let mut state = QueueState::empty(id);
         if kind == StateRecordType::Snapshot {
-            state.state_epoch = reader.i32()?;
+            state.state_epoch = read(&mut reader)?;
         }
 
-        state.leader_epoch = LeaderEpoch(reader.i32()?);
-        state = state.with_encoded_start_offset(reader.i64()?);
+        state.leader_epoch = LeaderEpoch(read(&mut reader)?);
+        state = state.with_encoded_start_offset(read(&mut reader)?);
         if kind == StateRecordType::Snapshot {
             // Skip the creation time.
-            reader.i64()?;
-            write_timestamp = Timestamp(reader.i64()?);
+            read::<i64>(&mut reader)?;
+            write_timestamp = Timestamp(read(&mut reader)?);
         }
 
-        for _ in 0..reader
-            .compact_len()?
-            .ok_or(MalformedRecord::InvalidLength)?
-        {
+        for _ in 0..decode_array_len(&mut reader, FLEXIBLE)? {
             // The first and last offset, the delivery state, the delivery count, and the hold's
             // token and deadline.
             let mut fields = (
-                reader.i64()?,
-                reader.i64()?,
-                reader.i8()?,
-                reader.i16()?,
+                read(&mut reader)?,
+                read(&mut reader)?,
+                read(&mut reader)?,
+                read(&mut reader)?,
                 (0, 0),
             );
-            reader.tagged_fields(|tag, bytes| {
+            reader.tagged(|tag, field| {
                 if tag == u32::from(HOLD_TAG) {
-                    let mut hold = Reader::new(bytes);
-                    fields.4 = (hold.i64()?, hold.i64()?);
+                    fields.4 = (read(field)?, read(field)?);
                 }
-                Ok(())
+                Ok(false)
             })?;
             state
                 .ranges
@@ -175,16 +170,15 @@ impl StateRecordValue {
         }
 
         // The number of done records follows from the ranges.
-        reader.tagged_fields(|tag, bytes| {
+        reader.tagged(|tag, field| {
             if tag == u32::from(DEAD_LETTER_ATTEMPT_TAG) {
-                let mut attempt = Reader::new(bytes);
                 state.dead_letter_attempt = Some(DeadLetterAttempt {
-                    topic: attempt.uuid()?,
-                    partition: attempt.i32()?,
-                    from: Offset(attempt.i64()?),
+                    topic: field.read_array()?,
+                    partition: read(field)?,
+                    from: Offset(read(field)?),
                 });
             }
-            Ok(())
+            Ok(false)
         })?;
         Ok(StateRecordValue {
             snapshot_epoch,

@@ -1,11 +1,36 @@
 //! `GroupMetadataKey` and `GroupMetadataValue`.
-//!
-//! Value versions: 1 adds the members' rebalance timeout, 2 the time of the group's state, 3 the
-//! instance id, 4 the compact encoding. Kafka 4.3 writes version 3, and so does this module.
 
-use super::cursor::{MalformedRecord, Reader, put_bytes, put_len, put_nullable_string, put_string};
+use super::stored::{MalformedRecord, put_string, put_value, read_value, stored_string};
+use bytes::Bytes;
 use records::Timestamp;
 use std::sync::Arc;
+use wire::{Message, Reader, Str};
+
+#[derive(Clone, Debug, PartialEq, Message)]
+#[message(versions = "0-4", flexible = "4+")]
+struct GroupMetadataValue {
+    protocol_type: Str,
+    generation: i32,
+    protocol: Option<Str>,
+    leader: Option<Str>,
+    #[field(versions = "2+", default = -1)]
+    current_state_timestamp: i64,
+    members: Vec<MemberValue>,
+}
+
+#[derive(Clone, Debug, PartialEq, Message)]
+struct MemberValue {
+    member_id: Str,
+    #[field(versions = "3+")]
+    group_instance_id: Option<Str>,
+    client_id: Str,
+    client_host: Str,
+    #[field(versions = "1+", default = -1)]
+    rebalance_timeout: i32,
+    session_timeout: i32,
+    subscription: Bytes,
+    assignment: Bytes,
+}
 
 /// A group as of its last completed rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,29 +80,19 @@ pub fn group_key(group: &str) -> Vec<u8> {
 }
 
 impl GroupMetadata {
-    /// Encodes a classic group as Kafka's `GroupMetadataValue`, version 3.
+    /// Encodes a classic group as Kafka's `GroupMetadataValue`, in version 3 like Kafka 4.3.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out =
-            Vec::with_capacity(64 + self.members.iter().map(member_size_bound).sum::<usize>());
-        out.extend_from_slice(&3_i16.to_be_bytes());
-        put_string(&mut out, &self.protocol_type);
-        out.extend_from_slice(&self.generation.to_be_bytes());
-        put_nullable_string(&mut out, self.protocol.as_deref());
-        put_nullable_string(&mut out, self.leader.as_deref());
-        out.extend_from_slice(&self.state_since.0.to_be_bytes());
-        put_len(&mut out, self.members.len());
-
-        for member in &self.members {
-            put_string(&mut out, &member.member_id);
-            put_nullable_string(&mut out, member.instance_id.as_deref());
-            put_string(&mut out, &member.client_id);
-            put_string(&mut out, &member.client_host);
-            out.extend_from_slice(&member.rebalance_timeout_ms.to_be_bytes());
-            out.extend_from_slice(&member.session_timeout_ms.to_be_bytes());
-            put_bytes(&mut out, &member.subscription);
-            put_bytes(&mut out, &member.assignment);
-        }
+        let value = GroupMetadataValue {
+            protocol_type: stored_string(&self.protocol_type),
+            generation: self.generation,
+            protocol: self.protocol.as_deref().map(stored_string),
+            leader: self.leader.as_deref().map(stored_string),
+            current_state_timestamp: self.state_since.0,
+            members: self.members.iter().map(MemberMetadata::to_value).collect(),
+        };
+        let mut out = Vec::new();
+        put_value(&mut out, &value, 3);
         out
     }
 
@@ -86,115 +101,49 @@ impl GroupMetadata {
     /// # Errors
     /// The version is unknown, or the value is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedRecord> {
-        let mut reader = Reader::new(bytes);
-        let version = reader.i16()?;
-        if !(0..=4).contains(&version) {
-            return Err(MalformedRecord::UnknownVersion(version));
-        }
-
-        let flexible = version >= 4;
-        let protocol_type = read_string(&mut reader, flexible)?.to_owned();
-        let generation = reader.i32()?;
-        let protocol = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
-        let leader = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
-        let state_since = if version >= 2 {
-            Timestamp(reader.i64()?)
-        } else {
-            Timestamp::NONE
-        };
-        let count = if flexible {
-            reader
-                .compact_len()?
-                .ok_or(MalformedRecord::InvalidLength)?
-        } else {
-            reader.len()?
-        };
-
-        // The count is not used for an allocation. If it is wrong, decoding reaches the end of the
-        // bytes.
-        let members = (0..count)
-            .map(|_| decode_member(&mut reader, version))
-            .collect::<Result<Vec<_>, _>>()?;
-        if flexible {
-            reader.tagged_fields(|_, _| Ok(()))?;
-        }
+        let (value, _) = read_value::<GroupMetadataValue>(&mut Reader::from_slice(bytes))?;
         Ok(Self {
-            protocol_type,
-            generation,
-            protocol,
-            leader,
-            state_since,
-            members,
+            protocol_type: value.protocol_type.into(),
+            generation: value.generation,
+            protocol: value.protocol.map(String::from),
+            leader: value.leader.map(String::from),
+            state_since: Timestamp(value.current_state_timestamp),
+            members: value
+                .members
+                .iter()
+                .map(MemberMetadata::from_value)
+                .collect(),
         })
     }
 }
 
-/// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it
-/// gets its session timeout.
-fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, MalformedRecord> {
-    let flexible = version >= 4;
-    let member_id = read_string(reader, flexible)?.into();
-    let instance_id = if version >= 3 {
-        read_nullable_string(reader, flexible)?.map(Arc::from)
-    } else {
-        None
-    };
-    let client_id = read_string(reader, flexible)?.into();
-    let client_host = read_string(reader, flexible)?.into();
-    let rebalance_timeout = if version >= 1 { reader.i32()? } else { -1 };
-    let session_timeout_ms = reader.i32()?;
-    let subscription = read_bytes(reader, flexible)?.into();
-    let assignment = read_bytes(reader, flexible)?.into();
-    if flexible {
-        reader.tagged_fields(|_, _| Ok(()))?;
+impl MemberMetadata {
+    fn to_value(&self) -> MemberValue {
+        MemberValue {
+            member_id: stored_string(&self.member_id),
+            group_instance_id: self.instance_id.as_deref().map(stored_string),
+            client_id: stored_string(&self.client_id),
+            client_host: stored_string(&self.client_host),
+            rebalance_timeout: self.rebalance_timeout_ms,
+            session_timeout: self.session_timeout_ms,
+            subscription: Bytes::from_owner(self.subscription.clone()),
+            assignment: Bytes::from_owner(self.assignment.clone()),
+        }
     }
 
-    Ok(MemberMetadata {
-        member_id,
-        instance_id,
-        client_id,
-        client_host,
-        rebalance_timeout_ms: if rebalance_timeout == -1 {
-            session_timeout_ms
-        } else {
-            rebalance_timeout
-        },
-        session_timeout_ms,
-        subscription,
-        assignment,
-    })
-}
-
-/// An upper bound for the encoded size of a member.
-fn member_size_bound(member: &MemberMetadata) -> usize {
-    let instance = member.instance_id.as_ref().map_or(0, |id| id.len());
-    let texts = member.member_id.len() + member.client_id.len() + member.client_host.len();
-    24 + texts + instance + member.subscription.len() + member.assignment.len()
-}
-
-fn read_string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, MalformedRecord> {
-    if flexible {
-        reader.compact_string()
-    } else {
-        reader.string()
-    }
-}
-
-fn read_nullable_string<'a>(
-    reader: &mut Reader<'a>,
-    flexible: bool,
-) -> Result<Option<&'a str>, MalformedRecord> {
-    if flexible {
-        reader.compact_nullable_string()
-    } else {
-        reader.nullable_string()
-    }
-}
-
-fn read_bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], MalformedRecord> {
-    if flexible {
-        reader.compact_bytes()
-    } else {
-        reader.bytes()
+    fn from_value(value: &MemberValue) -> Self {
+        Self {
+            member_id: value.member_id.as_str().into(),
+            instance_id: value.group_instance_id.as_deref().map(Arc::from),
+            client_id: value.client_id.as_str().into(),
+            client_host: value.client_host.as_str().into(),
+            rebalance_timeout_ms: match value.rebalance_timeout {
+                -1 => value.session_timeout,
+                timeout_ms => timeout_ms,
+            },
+            session_timeout_ms: value.session_timeout,
+            subscription: Arc::from(&*value.subscription),
+            assignment: Arc::from(&*value.assignment),
+        }
     }
 }

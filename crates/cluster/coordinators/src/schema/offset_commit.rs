@@ -1,21 +1,27 @@
 //! `OffsetCommitKey` and `OffsetCommitValue`.
-//!
-//! | value | offset | leader epoch | metadata | commit time | expire time | topic id |
-//! |---|---|---|---|---|---|---|
-//! | 0, 2 | x | | x | x | | |
-//! | 1 | x | | x | x | x | |
-//! | 3 | x | x | x | x | | |
-//! | 4 (flexible) | x | x | x | x | | tag 0 |
-//!
-//! Version 4 may have a tagged field of our own, which Kafka skips:
-//! [`CommittedOffset::commit_leader_epoch`], in 32 bits. Version 1 may have it after its last
-//! field, where release 4a70d7a stops reading.
 
-use super::cursor::{MalformedRecord, Reader, put_compact_string, put_string, put_varint};
+use super::stored::{MalformedRecord, put_string, put_value, read, read_value, stored_string};
 use crate::reply::CommittedOffset;
 use records::{LeaderEpoch, Offset, Timestamp};
+use uuid::Uuid;
+use wire::{Message, Reader, Str};
 
-const COMMIT_LEADER_EPOCH_TAG: u8 = 100;
+#[derive(Clone, Debug, PartialEq, Message)]
+#[message(versions = "0-4", flexible = "4+")]
+struct OffsetCommitValue {
+    offset: i64,
+    #[field(versions = "3+", default = -1, ignorable)]
+    leader_epoch: i32,
+    metadata: Str,
+    commit_timestamp: i64,
+    #[field(versions = "1", default = -1, ignorable)]
+    expire_timestamp: i64,
+    #[field(versions = "4+", tag = 0, ignorable)]
+    topic_id: Uuid,
+    /// A field of our own, which Kafka skips. Version 1 may have it after its last field.
+    #[field(versions = "4+", tag = 100, default = -1, ignorable)]
+    commit_leader_epoch: i32,
+}
 
 /// Identifies a committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,42 +51,25 @@ pub fn offset_key(group: &str, topic: &str, partition: i32) -> Vec<u8> {
 /// commit.
 #[must_use]
 pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
-    let mut out = Vec::with_capacity(48 + offset.metadata.len());
-    let version: i16 = if offset.expire_timestamp.is_some() {
+    let value = OffsetCommitValue {
+        offset: offset.offset.0,
+        leader_epoch: offset.leader_epoch.0,
+        metadata: stored_string(&offset.metadata),
+        commit_timestamp: offset.commit_timestamp.0,
+        expire_timestamp: offset.expire_timestamp.unwrap_or(Timestamp::NONE).0,
+        topic_id: Uuid::from_bytes(offset.topic_id.unwrap_or_default()),
+        commit_leader_epoch: offset.commit_leader_epoch.0,
+    };
+    let version = if offset.expire_timestamp.is_some() {
         1
     } else {
         4
     };
-    out.extend_from_slice(&version.to_be_bytes());
-    out.extend_from_slice(&offset.offset.0.to_be_bytes());
 
-    let has_commit_epoch = offset.commit_leader_epoch != LeaderEpoch::NONE;
-    if let Some(expire) = offset.expire_timestamp {
-        put_string(&mut out, &offset.metadata);
-        out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-        out.extend_from_slice(&expire.0.to_be_bytes());
-        if has_commit_epoch {
-            out.extend(offset.commit_leader_epoch.0.to_be_bytes());
-        }
-        return out;
-    }
-
-    out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
-    put_compact_string(&mut out, &offset.metadata);
-    out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-    put_varint(
-        &mut out,
-        u32::from(offset.topic_id.is_some()) + u32::from(has_commit_epoch),
-    );
-    if let Some(id) = offset.topic_id {
-        // Tag 0, sixteen bytes.
-        out.extend([0, 16]);
-        out.extend_from_slice(&id);
-    }
-
-    if has_commit_epoch {
-        out.extend([COMMIT_LEADER_EPOCH_TAG, 4]);
-        out.extend(offset.commit_leader_epoch.0.to_be_bytes());
+    let mut out = Vec::with_capacity(48 + offset.metadata.len());
+    put_value(&mut out, &value, version);
+    if version == 1 && offset.commit_leader_epoch != LeaderEpoch::NONE {
+        out.extend(value.commit_leader_epoch.to_be_bytes());
     }
     out
 }
@@ -91,53 +80,21 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
 /// # Errors
 /// The version is unknown, or the value is malformed.
 pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    let version = reader.i16()?;
-    if !(0..=4).contains(&version) {
-        return Err(MalformedRecord::UnknownVersion(version));
-    }
-
-    let offset = Offset(reader.i64()?);
-    let leader_epoch = if version >= 3 {
-        LeaderEpoch(reader.i32()?)
-    } else {
-        LeaderEpoch::NONE
-    };
-    let metadata = if version >= 4 {
-        reader.compact_string()?
-    } else {
-        reader.string()?
-    };
-    let commit_timestamp = Timestamp(reader.i64()?);
-    let expire = if version == 1 {
-        Timestamp(reader.i64()?)
-    } else {
-        Timestamp::NONE
-    };
-
-    let mut topic_id = None;
-    let mut commit_leader_epoch = LeaderEpoch::NONE;
-    if version == 1 {
-        // The extra field follows Kafka's last one, if it is there.
-        commit_leader_epoch = reader.i32().map_or(commit_leader_epoch, LeaderEpoch);
-    } else if version >= 4 {
-        reader.tagged_fields(|tag, bytes| {
-            if tag == 0 {
-                topic_id = Some(Reader::new(bytes).uuid()?).filter(|id| id != &[0; 16]);
-            } else if tag == u32::from(COMMIT_LEADER_EPOCH_TAG) {
-                commit_leader_epoch = LeaderEpoch(Reader::new(bytes).i32()?);
-            }
-            Ok(())
-        })?;
+    let reader = &mut Reader::from_slice(bytes);
+    let (mut value, version) = read_value::<OffsetCommitValue>(reader)?;
+    if version == 1
+        && let Ok(epoch) = read(reader)
+    {
+        value.commit_leader_epoch = epoch;
     }
 
     Ok(CommittedOffset {
-        offset,
-        leader_epoch,
-        commit_leader_epoch,
-        metadata: metadata.into(),
-        commit_timestamp,
-        expire_timestamp: expire.is_some().then_some(expire),
-        topic_id,
+        offset: Offset(value.offset),
+        leader_epoch: LeaderEpoch(value.leader_epoch),
+        commit_leader_epoch: LeaderEpoch(value.commit_leader_epoch),
+        metadata: value.metadata.as_str().into(),
+        commit_timestamp: Timestamp(value.commit_timestamp),
+        expire_timestamp: Some(Timestamp(value.expire_timestamp)).filter(|time| time.is_some()),
+        topic_id: (!value.topic_id.is_nil()).then(|| value.topic_id.into_bytes()),
     })
 }

@@ -1,17 +1,25 @@
 //! The subscription and the assignment of a classic member of protocol type `consumer`. Each
 //! version begins with the fields of the one before.
+//!
+//! They are decoded field by field, because some clients write less than their version declares.
 
-use super::cursor::{MalformedRecord, Reader, put_bytes, put_len, put_string};
+use super::stored::{FIXED, MalformedRecord, put_value, read, read_string, stored_string};
+use bytes::Bytes;
 use std::sync::Arc;
+use wire::Reader;
+use wire::messages::consumer_protocol::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition,
+};
+use wire::value::{decode_array_len, decode_nullable_str};
 
 /// The topics of a `ConsumerProtocolSubscription`.
 ///
 /// # Errors
 /// The metadata has another format: some clients use this protocol type with their own.
 pub fn subscribed_topics(metadata: &[u8]) -> Result<Vec<&str>, MalformedRecord> {
-    let mut reader = Reader::new(metadata);
-    read_version(&mut reader)?;
-    (0..reader.len()?).map(|_| reader.string()).collect()
+    let reader = &mut Reader::from_slice(metadata);
+    read_version(reader)?;
+    read_topics(reader)
 }
 
 /// Partitions by topic name.
@@ -30,10 +38,9 @@ pub(crate) struct ConsumerSubscription {
 pub(crate) fn decode_subscription(
     metadata: &[u8],
 ) -> Result<ConsumerSubscription, MalformedRecord> {
-    let reader = &mut Reader::new(metadata);
+    let reader = &mut Reader::from_slice(metadata);
     let version = read_version(reader)?;
-    let topics = (0..reader.len()?).map(|_| reader.string().map(Arc::from));
-    let topics = topics.collect::<Result<_, _>>()?;
+    let topics = read_topics(reader)?.into_iter().map(Arc::from).collect();
     read_user_data(reader)?;
     // Some clients declare version 1 and write version 0.
     let owned = if version >= 1 {
@@ -43,7 +50,8 @@ pub(crate) fn decode_subscription(
     };
     // The generation comes before the rack, and is skipped.
     let rack_id = if version >= 3 {
-        reader.i32().and_then(|_| reader.nullable_string())?
+        read::<i32>(reader)?;
+        decode_nullable_str(reader, FIXED)?
     } else {
         None
     };
@@ -61,7 +69,7 @@ pub(crate) fn decode_assignment(
     if bytes.is_empty() {
         return Ok((Vec::new(), false));
     }
-    let reader = &mut Reader::new(bytes);
+    let reader = &mut Reader::from_slice(bytes);
     read_version(reader)?;
     Ok((
         read_partitions(reader)?,
@@ -71,33 +79,33 @@ pub(crate) fn decode_assignment(
 
 /// Encodes a `ConsumerProtocolSubscription` in version 0, which every client reads.
 pub(crate) fn encode_subscription(topics: &[Arc<str>]) -> Vec<u8> {
-    let mut out = vec![0, 0];
-    put_len(&mut out, topics.len());
-    topics.iter().for_each(|topic| put_string(&mut out, topic));
-    put_bytes(&mut out, &[]);
+    let subscription = ConsumerProtocolSubscription {
+        topics: topics.iter().map(|topic| stored_string(topic)).collect(),
+        user_data: Some(Bytes::new()),
+        ..ConsumerProtocolSubscription::default()
+    };
+    let mut out = Vec::new();
+    put_value(&mut out, &subscription, 0);
     out
 }
 
 /// Encodes a `ConsumerProtocolAssignment` in version 0. Later versions have the same fields.
 pub(crate) fn encode_assignment(topics: &PartitionsByTopic) -> Vec<u8> {
-    let mut out = vec![0, 0];
-    put_len(&mut out, topics.len());
-    for (topic, partitions) in topics {
-        put_string(&mut out, topic);
-        put_len(&mut out, partitions.len());
-        out.extend(
-            partitions
-                .iter()
-                .flat_map(|partition| partition.to_be_bytes()),
-        );
-    }
-    // No user data.
-    put_bytes(&mut out, &[]);
+    let assigned = topics.iter().map(|(topic, partitions)| TopicPartition {
+        topic: stored_string(topic),
+        partitions: partitions.clone(),
+    });
+    let assignment = ConsumerProtocolAssignment {
+        assigned_partitions: assigned.collect(),
+        user_data: Some(Bytes::new()),
+    };
+    let mut out = Vec::new();
+    put_value(&mut out, &assignment, 0);
     out
 }
 
 fn read_version(reader: &mut Reader<'_>) -> Result<i16, MalformedRecord> {
-    let version = reader.i16()?;
+    let version = read(reader)?;
     if version < 0 {
         Err(MalformedRecord::UnknownVersion(version))
     } else {
@@ -105,22 +113,21 @@ fn read_version(reader: &mut Reader<'_>) -> Result<i16, MalformedRecord> {
     }
 }
 
+fn read_topics<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, MalformedRecord> {
+    (0..decode_array_len(reader, FIXED)?)
+        .map(|_| read_string(reader))
+        .collect()
+}
+
 fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedRecord> {
-    let len = usize::try_from(reader.i32()?).unwrap_or(0);
-    reader.take(len)
+    let len = usize::try_from(read::<i32>(reader)?).unwrap_or(0);
+    Ok(reader.take(len)?)
 }
 
 /// Reads a list of topics, each with its partition indexes, from a classic consumer's subscription
 /// or assignment.
 fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, MalformedRecord> {
-    let topics = (0..reader.len()?).map(|_| {
-        let name = reader.string()?.into();
-        Ok((
-            name,
-            (0..reader.len()?)
-                .map(|_| reader.i32())
-                .collect::<Result<_, _>>()?,
-        ))
-    });
-    topics.collect()
+    (0..decode_array_len(reader, FIXED)?)
+        .map(|_| Ok((read_string(reader)?.into(), read(reader)?)))
+        .collect()
 }

@@ -165,6 +165,20 @@ fn offset_values_are_kafkas() {
 }
 
 #[test]
+fn the_epoch_of_a_commit_follows_kafkas_fields() {
+    let tagged = OFFSET_VALUES[4].replace("0100100102", "0200100102") + "640400000009";
+    let appended = OFFSET_VALUES[1].to_owned() + "00000009";
+    for (version, hex) in [(4, tagged), (1, appended)] {
+        let committed = CommittedOffset {
+            commit_leader_epoch: LeaderEpoch(9),
+            ..offset(version)
+        };
+        assert_eq!(encode_offset(&committed), bytes(&hex), "version {version}");
+        assert_eq!(decode_offset(&bytes(&hex)), Ok(committed));
+    }
+}
+
+#[test]
 fn group_values_are_kafkas() {
     for (version, hex) in GROUP_VALUES.iter().enumerate() {
         assert_eq!(

@@ -2,40 +2,88 @@
 //! `TransactionLogValue`. The JSON resources of Kafka's `kafka-transaction-coordinator` jar define
 //! them.
 //!
-//! Reads key 0 and values 0 and 1. Writes value 1, whose tagged fields are:
-//!
-//! | tag | field | in use |
-//! |---|---|---|
-//! | 0 | previous producer id | [`TransactionMetadata::previous_producer`] |
-//! | 1 | next producer id | the client's, while a transaction is ended under an exhausted id |
-//! | 2 | client transaction version | [`TransactionMetadata::version`] |
-//! | 3 | next producer epoch | only read; two-phase commit writes it |
-//! | 1000 | previous producer epoch | [`TransactionMetadata::previous_producer`]; a field of ours, which Kafka skips |
-//! | 1001 | starts of a commit | ours too: an `i64` offset and an `i32` leader epoch for each partition in order, or -1 |
+//! Reads key 0 and values 0 and 1. Writes value 1.
 //!
 //! Kafka always writes the previous producer id, and lets nobody but the end of a transaction use
 //! it after a restart. Without tag 1000, it is therefore ignored unless a transaction of version 2
 //! was ended.
-//!
-//! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared
-//! count is used for an allocation.
 
 use super::state::{
     Producer, TopicPartition, TransactionMetadata, TransactionPhase, TransactionStart,
     TransactionStarts, TransactionState,
 };
-use crate::schema::cursor::{MalformedRecord, Reader, put_compact_string, put_string, put_varint};
+use crate::schema::stored::{
+    MalformedRecord, put_string, put_value, read, read_string, read_value, stored_string,
+};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use wire::{DecodeError, EncodeError, Message, Reader, Sink, Str, Value, Version};
 
-const TAG_PREVIOUS_ID: u32 = 0;
-const TAG_NEXT_ID: u32 = 1;
-const TAG_CLIENT_VERSION: u32 = 2;
-const TAG_NEXT_EPOCH: u32 = 3;
-const TAG_PREVIOUS_EPOCH: u32 = 1_000;
-const TAG_START_OFFSETS: u32 = 1_001;
-const TAG_ELECTION_CHECKSUM: u32 = 1_002;
+/// The tags from 1000 on are our own, and Kafka skips them.
+#[derive(Clone, Debug, PartialEq, Message)]
+#[message(versions = "0-1", flexible = "1+")]
+struct TransactionLogValue {
+    producer_id: i64,
+    producer_epoch: i16,
+    timeout_ms: i32,
+    status: i8,
+    topics: Option<Vec<TopicValue>>,
+    updated: i64,
+    started: i64,
+    #[field(versions = "1+", tag = 0, default = -1)]
+    previous_id: i64,
+    /// The client's producer id, while a transaction is ended under an exhausted one.
+    #[field(versions = "1+", tag = 1, default = -1)]
+    next_id: i64,
+    #[field(versions = "1+", tag = 2)]
+    client_version: i16,
+    /// The client's epoch, if the markers have another one.
+    #[field(versions = "1+", tag = 3, default = -1)]
+    next_epoch: i16,
+    #[field(versions = "1+", tag = 1000, default = -1)]
+    previous_epoch: i16,
+    #[field(versions = "1+", tag = 1001)]
+    starts: StartsValue,
+    #[field(versions = "1+", tag = 1002)]
+    election_checksum: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Message)]
+struct TopicValue {
+    name: Str,
+    partitions: Vec<i32>,
+}
+
+/// Where a transaction that is being ended starts in each of its partitions, in order: an offset
+/// and a leader epoch, each -1 if unknown. The entries fill their tagged field, without a count.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct StartsValue(Vec<Option<TransactionStart>>);
+
+impl Value for StartsValue {
+    fn min_size(_: Version) -> usize {
+        0
+    }
+
+    fn encode_value<S: Sink>(&self, sink: &mut S, _: Version) -> Result<(), EncodeError> {
+        for start in &self.0 {
+            let epoch = start.and_then(|start| start.epoch);
+            sink.put(&start.map_or(-1, |start| start.offset.0).to_be_bytes());
+            sink.put(&epoch.map_or(-1, |epoch| epoch.0).to_be_bytes());
+        }
+        Ok(())
+    }
+
+    fn decode_value(reader: &mut Reader<'_>, _: Version) -> Result<Self, DecodeError> {
+        let mut starts = Vec::new();
+        while reader.remaining() > 0 {
+            let offset = Offset(read(reader)?);
+            let epoch = Some(LeaderEpoch(read(reader)?)).filter(|epoch| epoch.0 >= 0);
+            starts.push((offset.0 >= 0).then_some(TransactionStart { offset, epoch }));
+        }
+        Ok(Self(starts))
+    }
+}
 
 /// A decoded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,9 +99,9 @@ pub enum Key {
 /// # Errors
 /// The key has a known version and is malformed.
 pub fn decode_key(bytes: &[u8]) -> Result<Key, MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    match reader.i16()? {
-        0 => Ok(Key::TransactionalId(reader.string()?.to_owned())),
+    let mut reader = Reader::from_slice(bytes);
+    match read::<i16>(&mut reader)? {
+        0 => Ok(Key::TransactionalId(read_string(&mut reader)?.to_owned())),
         version => Ok(Key::Unknown(version)),
     }
 }
@@ -72,157 +120,76 @@ pub fn encode_key(transactional_id: &str) -> Vec<u8> {
 /// tagged fields have those of the client.
 #[must_use]
 pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
-    let no_partitions = BTreeSet::new();
-    let (producer, partitions) = match &state.phase {
-        TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
-            (state.producer, &no_partitions)
+    let (producer, topics) = match &state.phase {
+        // Kafka writes null here.
+        TransactionPhase::Empty => (state.producer, None),
+        TransactionPhase::Ended { .. } => (state.producer, Some(Vec::new())),
+        TransactionPhase::Ongoing { partitions } => {
+            (state.producer, Some(group_by_topic(partitions)))
         }
-        TransactionPhase::Ongoing { partitions } => (state.producer, partitions),
         TransactionPhase::Ending {
             marker, partitions, ..
-        } => (*marker, partitions),
+        } => (*marker, Some(group_by_topic(partitions))),
     };
-    let mut out = Vec::with_capacity(96 + 8 * partitions.len());
-    out.extend_from_slice(&1_i16.to_be_bytes());
-    out.extend_from_slice(&producer.id.0.to_be_bytes());
-    out.extend_from_slice(&producer.epoch.0.to_be_bytes());
-    out.extend_from_slice(&state.timeout_ms.to_be_bytes());
-    out.push(status_code(state.phase.to_state()));
-    match state.phase {
-        TransactionPhase::Empty => put_varint(&mut out, 0), // null, as Kafka writes it
-        _ => put_partitions(&mut out, partitions),
+    let mut value = TransactionLogValue {
+        producer_id: producer.id.0,
+        producer_epoch: producer.epoch.0,
+        timeout_ms: state.timeout_ms,
+        status: status_code(state.phase.to_state()),
+        topics,
+        updated: state.updated.0,
+        started: state.started.0,
+        client_version: state.version.into(),
+        election_checksum: state.election_checksum,
+        ..TransactionLogValue::default()
+    };
+    if let Some(previous) = state.previous_producer {
+        value.previous_id = previous.id.0;
+        value.previous_epoch = previous.epoch.0;
+    }
+    if producer.id != state.producer.id {
+        value.next_id = state.producer.id.0;
+    } else if producer != state.producer {
+        value.next_epoch = state.producer.epoch.0;
+    }
+    if let TransactionPhase::Ending {
+        partitions, starts, ..
+    } = &state.phase
+        && !starts.is_empty()
+    {
+        let in_order = partitions
+            .iter()
+            .map(|partition| starts.get(partition).copied());
+        value.starts = StartsValue(in_order.collect());
     }
 
-    out.extend_from_slice(&state.updated.0.to_be_bytes());
-    out.extend_from_slice(&state.started.0.to_be_bytes());
-    let next_id = (producer.id != state.producer.id).then_some(state.producer.id.0);
-    let next_epoch =
-        (next_id.is_none() && producer != state.producer).then_some(state.producer.epoch);
-    let version = Some(state.version).filter(|client_version| *client_version != 0);
-    put_tagged(
-        &mut out,
-        &[
-            (
-                TAG_PREVIOUS_ID,
-                state
-                    .previous_producer
-                    .map(|previous| previous.id.0.to_be_bytes().to_vec()),
-            ),
-            (TAG_NEXT_ID, next_id.map(|id| id.to_be_bytes().to_vec())),
-            (
-                TAG_CLIENT_VERSION,
-                version.map(|client_version| i16::from(client_version).to_be_bytes().to_vec()),
-            ),
-            (
-                TAG_NEXT_EPOCH,
-                next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec()),
-            ),
-            (
-                TAG_PREVIOUS_EPOCH,
-                state
-                    .previous_producer
-                    .map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
-            ),
-            (TAG_START_OFFSETS, encode_starts(&state.phase)),
-            (
-                TAG_ELECTION_CHECKSUM,
-                (state.election_checksum != 0)
-                    .then(|| state.election_checksum.to_be_bytes().to_vec()),
-            ),
-        ],
-    );
+    let mut out = Vec::with_capacity(128);
+    put_value(&mut out, &value, 1);
     out
 }
 
-/// Encodes the tagged field that says where a transaction that is being ended starts in each
-/// partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
-fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
-    let TransactionPhase::Ending {
-        partitions, starts, ..
-    } = phase
-    else {
-        return None;
-    };
-    if starts.is_empty() {
-        return None;
-    }
-
-    let mut out = Vec::new();
-    for start in partitions.iter().map(|partition| starts.get(partition)) {
-        out.extend_from_slice(&start.map_or(-1, |start| start.offset.0).to_be_bytes());
-        out.extend_from_slice(
-            &start
-                .and_then(|start| start.epoch)
-                .map_or(-1, |epoch| epoch.0)
-                .to_be_bytes(),
-        );
-    }
-    Some(out).filter(|bytes| !bytes.is_empty())
-}
-
 /// The number of a state in records.
-fn status_code(state: TransactionState) -> u8 {
+fn status_code(state: TransactionState) -> i8 {
     let index = TransactionState::ALL
         .iter()
         .position(|candidate| *candidate == state);
     index
-        .and_then(|index| u8::try_from(index).ok())
+        .and_then(|index| i8::try_from(index).ok())
         .unwrap_or_default()
 }
 
-/// Encodes a transaction's partitions, grouped by topic, in Kafka's compact encoding.
-fn put_partitions(out: &mut Vec<u8>, partitions: &BTreeSet<TopicPartition>) {
-    let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
+fn group_by_topic(partitions: &BTreeSet<TopicPartition>) -> Vec<TopicValue> {
+    let mut topics: Vec<TopicValue> = Vec::new();
     for (topic, partition) in partitions {
         match topics.last_mut() {
-            Some((last_topic, indexes)) if *last_topic == &**topic => indexes.push(*partition),
-            _ => topics.push((topic, vec![*partition])),
+            Some(last) if last.name == **topic => last.partitions.push(*partition),
+            _ => topics.push(TopicValue {
+                name: stored_string(topic),
+                partitions: vec![*partition],
+            }),
         }
     }
-
-    put_count(out, topics.len());
-    for (topic, indexes) in topics {
-        put_compact_string(out, topic);
-        put_count(out, indexes.len());
-        for index in indexes {
-            out.extend_from_slice(&index.to_be_bytes());
-        }
-        // No tagged fields.
-        put_varint(out, 0);
-    }
-}
-
-/// Appends the length of a compact array.
-fn put_count(out: &mut Vec<u8>, count: usize) {
-    put_varint(
-        out,
-        u32::try_from(count).unwrap_or(u32::MAX).saturating_add(1),
-    );
-}
-
-/// Encodes the tagged fields of a flexible structure, leaving out those that are `None`.
-fn put_tagged(out: &mut Vec<u8>, fields: &[(u32, Option<Vec<u8>>)]) {
-    let present = fields
-        .iter()
-        .filter_map(|(tag, bytes)| Some((*tag, bytes.as_ref()?)));
-    put_varint(out, u32::try_from(present.clone().count()).unwrap_or(0));
-    for (tag, bytes) in present {
-        put_varint(out, tag);
-        put_varint(out, u32::try_from(bytes.len()).unwrap_or(0));
-        out.extend_from_slice(bytes);
-    }
-}
-
-/// The tagged fields of a value. Absent ones are `None`.
-#[derive(Default)]
-struct DecodedTags {
-    previous_id: Option<i64>,
-    previous_epoch: Option<i16>,
-    next_id: Option<i64>,
-    next_epoch: Option<i16>,
-    version: i16,
-    starts: Vec<Option<TransactionStart>>,
-    election_checksum: i64,
+    topics
 }
 
 /// Decodes Kafka's `TransactionLogValue` of any version.
@@ -230,45 +197,34 @@ struct DecodedTags {
 /// # Errors
 /// The version is unknown, or the value is malformed.
 pub fn decode(bytes: &[u8]) -> Result<TransactionMetadata, MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    let version = reader.i16()?;
-    if !(0..=1).contains(&version) {
-        return Err(MalformedRecord::UnknownVersion(version));
-    }
-
-    let flexible = version >= 1;
-    let id = reader.i64()?;
-    let epoch = reader.i16()?;
-    let timeout_ms = reader.i32()?;
-    let status = usize::try_from(reader.i8()?).map_err(|_| MalformedRecord::OutOfRange)?;
-    let status = *TransactionState::ALL
-        .get(status)
+    let (value, _) = read_value::<TransactionLogValue>(&mut Reader::from_slice(bytes))?;
+    let status = usize::try_from(value.status)
+        .ok()
+        .and_then(|index| TransactionState::ALL.get(index))
         .ok_or(MalformedRecord::OutOfRange)?;
-    let partitions = read_partitions(&mut reader, flexible)?;
-    let updated = Timestamp(reader.i64()?);
-    let started = Timestamp(reader.i64()?);
-    let mut tagged = DecodedTags::default();
-    if flexible {
-        reader.tagged_fields(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
+    let mut partitions = BTreeSet::new();
+    for topic in value.topics.iter().flatten() {
+        let name = Arc::<str>::from(topic.name.as_str());
+        partitions.extend(topic.partitions.iter().map(|index| (name.clone(), *index)));
     }
 
-    let recorded = decode_producer(id, epoch)?;
-    let phase = decode_phase(status, recorded, partitions, &tagged.starts);
+    let recorded = decode_producer(value.producer_id, value.producer_epoch)?;
+    let phase = decode_phase(*status, recorded, partitions, &value.starts.0);
     let producer = match phase {
         TransactionPhase::Ending { .. } | TransactionPhase::Ended { .. } => {
-            client_producer(recorded, &tagged)?
+            client_producer(recorded, &value)?
         }
         TransactionPhase::Empty | TransactionPhase::Ongoing { .. } => recorded,
     };
     Ok(TransactionMetadata {
         producer,
-        previous_producer: previous_producer(producer, &phase, &tagged),
-        timeout_ms,
+        previous_producer: previous_producer(producer, &phase, &value),
+        timeout_ms: value.timeout_ms,
         phase,
-        started,
-        election_checksum: tagged.election_checksum,
-        updated,
-        version: i8::try_from(tagged.version).map_err(|_| MalformedRecord::OutOfRange)?,
+        started: Timestamp(value.started),
+        election_checksum: value.election_checksum,
+        updated: Timestamp(value.updated),
+        version: i8::try_from(value.client_version).map_err(|_| MalformedRecord::OutOfRange)?,
     })
 }
 
@@ -324,11 +280,14 @@ fn decode_phase(
 }
 
 /// The client's producer id and epoch in a record whose main fields have those of the markers.
-fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, MalformedRecord> {
-    match (tagged.next_id, tagged.next_epoch) {
-        (Some(id), epoch) => decode_producer(id, epoch.unwrap_or(0)),
-        (None, Some(epoch)) => decode_producer(marker.id.0, epoch),
-        (None, None) => Ok(marker),
+fn client_producer(
+    marker: Producer,
+    value: &TransactionLogValue,
+) -> Result<Producer, MalformedRecord> {
+    match (value.next_id, value.next_epoch) {
+        (id @ 0.., epoch) => decode_producer(id, epoch.max(0)),
+        (_, epoch @ 0..) => decode_producer(marker.id.0, epoch),
+        _ => Ok(marker),
     }
 }
 
@@ -338,15 +297,15 @@ fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, M
 fn previous_producer(
     producer: Producer,
     phase: &TransactionPhase,
-    tagged: &DecodedTags,
+    value: &TransactionLogValue,
 ) -> Option<Producer> {
-    let id = ProducerId(tagged.previous_id?);
-    let epoch = match tagged.previous_epoch {
+    let id = Some(ProducerId(value.previous_id)).filter(|id| id.0 >= 0)?;
+    let epoch = match Some(value.previous_epoch).filter(|epoch| *epoch != -1) {
         Some(epoch) => ProducerEpoch(epoch),
         None if matches!(
             phase,
             TransactionPhase::Empty | TransactionPhase::Ongoing { .. }
-        ) || tagged.version < 2 =>
+        ) || value.client_version < 2 =>
         {
             return None;
         }
@@ -355,68 +314,6 @@ fn previous_producer(
         None => Producer::EPOCH_MAX,
     };
     (epoch.0 >= 0).then_some(Producer { id, epoch })
-}
-
-/// Reads the partitions of a stored transaction, which are grouped by topic. `flexible` selects
-/// Kafka's compact encoding.
-fn read_partitions(
-    reader: &mut Reader<'_>,
-    flexible: bool,
-) -> Result<BTreeSet<TopicPartition>, MalformedRecord> {
-    let mut partitions = BTreeSet::new();
-    for _ in 0..read_count(reader, flexible)? {
-        let topic = if flexible {
-            reader.compact_string()?
-        } else {
-            reader.string()?
-        };
-        let topic: Arc<str> = topic.into();
-        for _ in 0..read_count(reader, flexible)? {
-            partitions.insert((Arc::clone(&topic), reader.i32()?));
-        }
-        if flexible {
-            reader.tagged_fields(|_, _| Ok(()))?;
-        }
-    }
-    Ok(partitions)
-}
-
-/// The length of an array. Null counts as empty.
-fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, MalformedRecord> {
-    if flexible {
-        return Ok(reader.compact_len()?.unwrap_or(0));
-    }
-    match reader.i32()? {
-        -1 => Ok(0),
-        count => usize::try_from(count).map_err(|_| MalformedRecord::InvalidLength),
-    }
-}
-
-/// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers
-/// spell out that default of Kafka's.
-fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), MalformedRecord> {
-    let mut reader = Reader::new(bytes);
-    match tag {
-        TAG_PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),
-        TAG_NEXT_ID => tagged.next_id = Some(reader.i64()?).filter(|id| *id >= 0),
-        TAG_CLIENT_VERSION => tagged.version = reader.i16()?,
-        TAG_NEXT_EPOCH => tagged.next_epoch = Some(reader.i16()?).filter(|epoch| *epoch >= 0),
-        TAG_PREVIOUS_EPOCH => tagged.previous_epoch = Some(reader.i16()?),
-        TAG_ELECTION_CHECKSUM => tagged.election_checksum = reader.i64()?,
-        TAG_START_OFFSETS => {
-            // Each entry has an `i64` offset and an `i32` leader epoch.
-            for _ in 0..bytes.len() / 12 {
-                let offset = Offset(reader.i64()?);
-                let epoch = reader.i32()?;
-                let epoch = (epoch >= 0).then_some(LeaderEpoch(epoch));
-                tagged
-                    .starts
-                    .push((offset.0 >= 0).then_some(TransactionStart { offset, epoch }));
-            }
-        }
-        _ => {}
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -137,6 +137,27 @@ fn values_are_kafkas() {
 }
 
 #[test]
+fn our_own_tagged_fields_keep_their_bytes() {
+    let mut state = aborting(0);
+    state.election_checksum = 6;
+    let TransactionPhase::Ending { starts, .. } = &mut state.phase else {
+        panic!("{state:?}")
+    };
+    let start = TransactionStart {
+        offset: Offset(5),
+        epoch: Some(LeaderEpoch(3)),
+    };
+    starts.insert(("orders".into(), 0), start);
+
+    let unknown = "ffffffffffffffff ffffffff";
+    let tags =
+        format!("02 e90724 {unknown} 0000000000000005 00000003 {unknown} ea0708 0000000000000006");
+    let value = encode(&state);
+    assert!(value.ends_with(&bytes(&tags)), "{value:02x?}");
+    assert_eq!(decode(&value), Ok(state));
+}
+
+#[test]
 fn every_truncation_is_an_error() {
     for hex in ABORTING.iter().chain(&EMPTY).chain([&TWO_PHASES]) {
         let bytes = bytes(hex);

@@ -3,7 +3,7 @@
 use super::{
     Availability, Context, TransactionEntry, TransactionShard, state_record, transaction_timeout,
 };
-use crate::schema::cursor::MalformedRecord;
+use crate::schema::stored::MalformedRecord;
 use crate::shard::ReplayCounts;
 use crate::transactions::schema::{self, Key};
 use crate::transactions::state::TransactionPhase;
