@@ -70,7 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("channels", &["env", "forms", "security"]),
     ("dead-letters", &["env", "records", "wire", "client"]),
     ("kafka-import", &["env", "records", "wire", "log", "access", "metadata", "config"]),
-    ("tail", &["env", "records"]),
+    ("tail", &["env", "records", "wire", "client"]),
     ("schemas", &["forms", "registry"]),
     ("export", &["env", "records", "forms", "wire", "client", "registry", "schemas", "bucket"]),
     ("outbox", &["env", "records", "wire", "access", "client", "config", "security"]),
