@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use client::ClientError;
+use client::{ClientError, RangeReadError};
 use wire::ErrorCode;
 
 use walser::serve::StartError;
@@ -177,6 +177,15 @@ impl From<ClientError> for Failure {
             _ => error.to_string(),
         };
         Failure::new(kind, message)
+    }
+}
+
+impl From<RangeReadError> for Failure {
+    fn from(error: RangeReadError) -> Failure {
+        match error {
+            RangeReadError::Client(error) => error.into(),
+            RangeReadError::Stalled { .. } => Failure::failed(error.to_string()),
+        }
     }
 }
 

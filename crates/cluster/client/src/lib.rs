@@ -22,6 +22,7 @@ mod node;
 mod offsets;
 mod options;
 mod producer;
+mod ranges;
 #[cfg(test)]
 mod testing;
 
@@ -54,4 +55,5 @@ pub use producer::Producer;
 pub use producer::delivery::{Delivered, Delivery};
 pub use producer::options::{Acks, ProducerOptions};
 pub use producer::record::{NewRecord, RecordHeader};
+pub use ranges::{OffsetRanges, RangeReadError, RangeReader, resolve_ranges};
 pub use records::murmur2::{murmur2, partition_for_key};

@@ -6,7 +6,7 @@ mod set;
 use std::collections::BTreeMap;
 
 use broker::config::{self, ConfigKey, Scope, UpdateMode};
-use client::{ClientError, Cluster};
+use client::{Admin, ClientError, Cluster};
 use serde_json::{Value, json};
 use wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -54,9 +54,9 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     };
 
     let cluster = connect(&args.connection).await?;
-    let results = describe_configs(&cluster, resource_type, &[&name], None).await?;
+    let entries = describe_configs(&cluster, resource_type, &name, None).await?;
     let mut rows = Rows::new(&["setting", "value", "from"]);
-    for entry in results.into_iter().flat_map(|(_, entries)| entries) {
+    for entry in entries {
         rows.push([
             json!(*entry.name),
             json!(entry.value.as_deref()),
@@ -83,9 +83,8 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
             if resource_type == TOPIC_RESOURCE && DURABILITY_KEYS.contains(&args.key.as_str()) {
                 ack_description = describe_acknowledgement(&cluster, &name).await?;
             }
-            let results =
-                describe_configs(&cluster, resource_type, &[&name], Some(&args.key)).await?;
-            let entry = results.into_iter().flat_map(|(_, entries)| entries).next();
+            let entries = describe_configs(&cluster, resource_type, &name, Some(&args.key)).await?;
+            let entry = entries.into_iter().next();
             let entry = entry.ok_or_else(|| {
                 Failure::not_found(format!("the broker has no setting '{}' there", args.key))
             })?;
@@ -187,12 +186,8 @@ impl LiveValues {
             .brokers
             .first()
             .ok_or_else(|| Failure::failed("the cluster has no broker"))?;
-        let results =
-            describe_configs(&cluster, BROKER_RESOURCE, &[&node.id.to_string()], None).await?;
-        let entries: Vec<_> = results
-            .into_iter()
-            .flat_map(|(_, entries)| entries)
-            .collect();
+        let entries =
+            describe_configs(&cluster, BROKER_RESOURCE, &node.id.to_string(), None).await?;
         Ok(LiveValues::Known {
             broker: format!("broker {} at {}:{}", node.id, node.host, node.port),
             values: definitions
@@ -306,50 +301,32 @@ pub(super) async fn fetch_topic_setting(
     topics: &[&str],
     key: &str,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let results = describe_configs(cluster, TOPIC_RESOURCE, topics, Some(key)).await?;
-    let value = |entries: Vec<DescribeConfigsResourceResult>| {
-        entries
-            .into_iter()
-            .next()
-            .and_then(|entry| entry.value)
-            .map(String::from)
-    };
-    Ok(results
-        .into_iter()
-        .filter_map(|(name, entries)| Some((name, value(entries)?)))
-        .collect())
+    Ok(Admin::new(cluster).topic_setting(topics, key).await?)
 }
 
-/// Sends DescribeConfigs for the resources `names`, and returns each name with its entries: the
-/// setting `key` or all settings, with their synonyms. With one name, an error for it fails the
-/// call. With several, the failed ones are left out.
+/// Sends DescribeConfigs for the resource `name`. Returns the setting `key` or all settings, with
+/// their synonyms.
 async fn describe_configs(
     cluster: &Cluster,
     resource_type: i8,
-    names: &[&str],
+    name: &str,
     key: Option<&str>,
-) -> Result<Vec<(String, Vec<DescribeConfigsResourceResult>)>, Failure> {
-    if names.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let resource = |name: &&str| DescribeConfigsResource {
-        resource_type,
-        resource_name: Str::from(*name),
-        configuration_keys: key.map(|key| vec![Str::from(key)]),
-    };
+) -> Result<Vec<DescribeConfigsResourceResult>, Failure> {
     let request = DescribeConfigsRequest {
-        resources: names.iter().map(resource).collect(),
+        resources: vec![DescribeConfigsResource {
+            resource_type,
+            resource_name: Str::from(name),
+            configuration_keys: key.map(|key| vec![Str::from(key)]),
+        }],
         include_synonyms: true,
         include_documentation: false,
     };
 
     // Only a broker itself can describe its settings.
-    let broker_id = if resource_type == BROKER_RESOURCE {
-        names.first().and_then(|id| id.parse().ok())
-    } else {
-        None
-    };
+    let broker_id = name
+        .parse()
+        .ok()
+        .filter(|_| resource_type == BROKER_RESOURCE);
     let broker = match broker_id {
         Some(id) => cluster
             .connect_to_node(id)
@@ -363,29 +340,21 @@ async fn describe_configs(
         None => cluster.connect_to_any().await?,
     };
 
-    let response = broker.send(&request).await?;
-    let mut configs = Vec::new();
-    for result in response.results {
-        match ErrorCode::from_wire(result.error_code) {
-            ErrorCode::None => configs.push((result.resource_name.to_string(), result.configs)),
-            // One of several topics may have been deleted meanwhile.
-            _ if names.len() > 1 => {}
-            ErrorCode::UnknownTopicOrPartition => {
-                let topic = result.resource_name.to_string();
-                return Err(ClientError::UnknownTopic { topic }.into());
-            }
-            code => {
-                return Err(ClientError::Broker {
-                    api: "DescribeConfigs",
-                    subject: result.resource_name.to_string(),
-                    code,
-                    message: result.error_message.map(String::from),
-                }
-                .into());
-            }
-        }
-    }
-    Ok(configs)
+    let Some(result) = broker.send(&request).await?.results.into_iter().next() else {
+        return Ok(Vec::new());
+    };
+    let subject = name.to_owned();
+    let error = match ErrorCode::from_wire(result.error_code) {
+        ErrorCode::None => return Ok(result.configs),
+        ErrorCode::UnknownTopicOrPartition => ClientError::UnknownTopic { topic: subject },
+        code => ClientError::Broker {
+            api: "DescribeConfigs",
+            subject,
+            code,
+            message: result.error_message.map(String::from),
+        },
+    };
+    Err(error.into())
 }
 
 /// Describes a `ConfigSource` code of Kafka's DescribeConfigs response.

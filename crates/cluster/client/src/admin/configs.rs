@@ -1,5 +1,8 @@
 //! Reads and changes the settings of topics and brokers.
 
+use std::collections::BTreeMap;
+
+use wire::ErrorCode;
 use wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -160,6 +163,54 @@ impl Admin {
             Ok(entries.collect())
         })
         .await
+    }
+
+    /// Reads the setting `key` of many topics in one request, without retries. Topics without a
+    /// value are left out. So is one of several topics that has an error, because it may have been
+    /// deleted meanwhile.
+    pub async fn topic_setting(
+        &self,
+        topics: &[&str],
+        key: &str,
+    ) -> Result<BTreeMap<String, String>, ClientError> {
+        let mut values = BTreeMap::new();
+        if topics.is_empty() {
+            return Ok(values);
+        }
+
+        let resources = topics.iter().map(|&topic| DescribeConfigsResource {
+            resource_type: ConfigResource::topic(topic).resource_type(),
+            resource_name: topic.into(),
+            configuration_keys: Some(vec![key.into()]),
+        });
+        let request = DescribeConfigsRequest {
+            resources: resources.collect(),
+            ..DescribeConfigsRequest::default()
+        };
+        let response = self.cluster.connect_to_any().await?.send(&request).await?;
+
+        for result in response.results {
+            let topic = String::from(result.resource_name);
+            match ErrorCode::from_wire(result.error_code) {
+                ErrorCode::None => {
+                    let value = result
+                        .configs
+                        .into_iter()
+                        .next()
+                        .and_then(|entry| entry.value);
+                    values.extend(value.map(|value| (topic, value.into())));
+                }
+                _ if topics.len() > 1 => {}
+                ErrorCode::UnknownTopicOrPartition => {
+                    return Err(ClientError::UnknownTopic { topic });
+                }
+                code => {
+                    let message = result.error_message.as_deref();
+                    return Err(ClientError::broker("DescribeConfigs", topic, code, message));
+                }
+            }
+        }
+        Ok(values)
     }
 
     /// Changes configs of a resource with IncrementalAlterConfigs.

@@ -5,35 +5,37 @@ use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use client::{Cluster, ConsumedRecord, ConsumerOptions, Isolation, OffsetReset, TopicPartition};
+use client::{
+    Admin, Cluster, ConsumedRecord, ConsumerOptions, Isolation, OffsetRanges, OffsetReset,
+    OffsetSpec, RangeReader, TopicPartition,
+};
 use records::{Offset, Timestamp, TimestampType};
 
-use super::clusters::ClusterPair;
-use super::offset_map::{NO_ORIGIN, OffsetMap};
-use crate::cli::Position;
-use crate::failure::Failure;
-use crate::verbs::config;
-use crate::verbs::ranges::{self, OffsetRanges, RangeReader};
+use crate::clusters::ClusterPair;
+use crate::error::CopyBackError;
+use crate::offset_map::{NO_ORIGIN, OffsetMap};
 
 /// Builds a tombstone for each key that the target cluster still has, but whose tombstone
 /// compaction has already removed locally. Reads each compacted partition with new records
 /// completely, in both clusters.
-pub(super) async fn rebuild_tombstones(
+pub(crate) async fn rebuild_tombstones(
     clusters: &ClusterPair,
     local_ranges: &OffsetRanges,
-) -> Result<Vec<ConsumedRecord>, Failure> {
+) -> Result<Vec<ConsumedRecord>, CopyBackError> {
     let topics = Vec::from_iter(BTreeSet::from_iter(
         local_ranges
             .keys()
             .map(|topic_partition| &*topic_partition.topic),
     ));
-    let policies = config::fetch_topic_setting(&clusters.local, &topics, "cleanup.policy").await?;
+    let policies = Admin::new(&clusters.local)
+        .topic_setting(&topics, "cleanup.policy")
+        .await?;
     let now = Timestamp(clusters.local.env().clock.wall_ms());
 
     let mut tombstones = Vec::new();
     for (topic_partition, offset_map) in &clusters.offset_maps {
         let policy = policies.get(&*topic_partition.topic).ok_or_else(|| {
-            Failure::failed(format!(
+            CopyBackError::failed(format!(
                 "the settings of {} cannot be read here",
                 topic_partition.topic
             ))
@@ -68,7 +70,7 @@ async fn deleted_keys(
     topic_partition: &TopicPartition,
     offset_map: &OffsetMap,
     cleanup_policy: &str,
-) -> Result<BTreeSet<Bytes>, Failure> {
+) -> Result<BTreeSet<Bytes>, CopyBackError> {
     let has_retention = cleanup_policy.contains("delete");
     // Hashes save memory. A collision would only miss a deletion, once in billions of runs.
     let hasher = RandomState::new();
@@ -100,18 +102,18 @@ async fn scan_partition(
     cluster: &Cluster,
     topic_partition: &TopicPartition,
     mut visit: impl FnMut(ConsumedRecord),
-) -> Result<Offset, Failure> {
+) -> Result<Offset, CopyBackError> {
     let isolation = Isolation::ReadCommitted;
-    let offset_ranges = ranges::resolve_ranges(
+    let offset_ranges = client::resolve_ranges(
         cluster,
         isolation,
         std::slice::from_ref(topic_partition),
-        Position::Start..Position::End,
+        OffsetSpec::Earliest..OffsetSpec::Latest,
     )
     .await?;
     let start = offset_ranges.get(topic_partition).map(|range| range.start);
-    let start =
-        start.ok_or_else(|| Failure::failed(format!("{topic_partition} tells no offsets")))?;
+    let start = start
+        .ok_or_else(|| CopyBackError::failed(format!("{topic_partition} tells no offsets")))?;
 
     let options = ConsumerOptions {
         isolation,

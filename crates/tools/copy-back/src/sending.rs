@@ -7,16 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Acks, Cluster, ConsumedRecord, TopicPartition};
+use client::{Acks, Admin, Cluster, ConsumedRecord, OffsetRanges, TopicPartition};
 use env::Backoff;
 use futures_util::future::join_all;
 use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, sequence};
 
-use super::offset_map::{NO_ORIGIN, ORIGIN_HEADER, OffsetMap};
-use crate::failure::Failure;
-use crate::verbs::config;
-use crate::verbs::ranges::OffsetRanges;
+use crate::error::CopyBackError;
+use crate::offset_map::{NO_ORIGIN, ORIGIN_HEADER, OffsetMap};
 
 /// The size of a batch before compression, unless the topic takes less or one record has more.
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -29,7 +27,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// An idempotent producer for the target cluster, with at most one batch in flight for each
 /// partition.
-pub(super) struct CopyProducer {
+pub(crate) struct CopyProducer {
     target: Cluster,
     producer_id: ProducerId,
     epoch: ProducerEpoch,
@@ -42,18 +40,19 @@ pub(super) struct CopyProducer {
 impl CopyProducer {
     /// Gets a producer id from `target`, with retries, and reads the batch size limits there of the
     /// topics in `local_ranges`.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         target: &Cluster,
         local_ranges: &OffsetRanges,
         codec: Codec,
-    ) -> Result<CopyProducer, Failure> {
+    ) -> Result<CopyProducer, CopyBackError> {
         let topics = Vec::from_iter(BTreeSet::from_iter(
             local_ranges
                 .keys()
                 .map(|topic_partition| &*topic_partition.topic),
         ));
         // A user who may write need not be allowed to see settings.
-        let message_bytes_max = config::fetch_topic_setting(target, &topics, "max.message.bytes")
+        let message_bytes_max = Admin::new(target)
+            .topic_setting(&topics, "max.message.bytes")
             .await
             .unwrap_or_default();
 
@@ -76,11 +75,11 @@ impl CopyProducer {
 
     /// Appends copies of `records` to their partitions in the target cluster, all partitions at
     /// once. Waits for all of them, also after a failure.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &mut self,
         records: Vec<ConsumedRecord>,
         offset_maps: &BTreeMap<TopicPartition, OffsetMap>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CopyBackError> {
         let mut by_partition = BTreeMap::<TopicPartition, Vec<ConsumedRecord>>::new();
         for record in records {
             by_partition
@@ -115,7 +114,7 @@ impl CopyProducer {
         topic_partition: &TopicPartition,
         records: &[ConsumedRecord],
         offset_map: &OffsetMap,
-    ) -> Result<Vec<Bytes>, Failure> {
+    ) -> Result<Vec<Bytes>, CopyBackError> {
         let limit = self
             .message_bytes_max
             .get(&*topic_partition.topic)
@@ -139,9 +138,9 @@ impl CopyProducer {
 
             *next_sequence = sequence::add(*next_sequence, batch.record_count());
             batches.push(
-                batch
-                    .build()
-                    .map_err(|error| Failure::failed(format!("{topic_partition}: {error}")))?,
+                batch.build().map_err(|error| {
+                    CopyBackError::failed(format!("{topic_partition}: {error}"))
+                })?,
             );
         }
         Ok(batches)
@@ -153,7 +152,7 @@ impl CopyProducer {
         &self,
         topic_partition: &TopicPartition,
         batches: &[Bytes],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CopyBackError> {
         for batch in batches {
             let mut backoff =
                 Backoff::new(self.target.env(), BACKOFF_MIN, BACKOFF_MAX, RETRY_TIMEOUT);

@@ -8,10 +8,10 @@ use records::Offset;
 
 /// The header of a copied record, with its local `TOPIC_ID:PARTITION:OFFSET`. The topic's id
 /// distinguishes it from a header that a program has passed on from another topic.
-pub(super) const ORIGIN_HEADER: &str = "walser-origin";
+pub(crate) const ORIGIN_HEADER: &str = "walser-origin";
 
 /// The offset in that header of a tombstone that compaction has removed here.
-pub(super) const NO_ORIGIN: Offset = Offset(-1);
+pub(crate) const NO_ORIGIN: Offset = Offset(-1);
 
 /// Copied records whose offsets are consecutive in both logs.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ struct CopiedRange {
 /// Maps the offsets of one local partition to those of its copies in the target cluster, since the
 /// mirror's promotion.
 #[derive(Clone)]
-pub(super) struct OffsetMap {
+pub(crate) struct OffsetMap {
     /// `TOPIC_ID:PARTITION`.
     partition_label: String,
     /// Below this offset, both logs are the same.
@@ -39,18 +39,18 @@ pub(super) struct OffsetMap {
 
 /// The offset that a group gets at the target.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct TranslatedOffset {
-    pub(super) offset: Offset,
+pub(crate) struct TranslatedOffset {
+    pub(crate) offset: Offset,
     /// Whether the offset is before a record that only the target has, so that the group gets later
     /// copies a second time.
-    pub(super) causes_duplicates: bool,
+    pub(crate) causes_duplicates: bool,
 }
 
 impl OffsetMap {
     /// Creates the map of a partition without known copies. Below `promotion_offset`, where the
     /// mirror was promoted, both clusters have the same records. `partition_label` is the local
     /// `TOPIC_ID:PARTITION`.
-    pub(super) fn new(partition_label: String, promotion_offset: Offset) -> OffsetMap {
+    pub(crate) fn new(partition_label: String, promotion_offset: Offset) -> OffsetMap {
         OffsetMap {
             partition_label,
             promotion_offset,
@@ -62,26 +62,26 @@ impl OffsetMap {
     }
 
     /// The value of [`ORIGIN_HEADER`] for the record at this local offset.
-    pub(super) fn origin_header(&self, offset: Offset) -> String {
+    pub(crate) fn origin_header(&self, offset: Offset) -> String {
         format!("{}:{offset}", self.partition_label)
     }
 
-    pub(super) fn promotion_offset(&self) -> Offset {
+    pub(crate) fn promotion_offset(&self) -> Offset {
         self.promotion_offset
     }
 
-    pub(super) fn scanned_end(&self) -> Offset {
+    pub(crate) fn scanned_end(&self) -> Offset {
         self.scanned_end
     }
 
     /// Whether some run is known to have copied records.
-    pub(super) fn has_copies(&self) -> bool {
+    pub(crate) fn has_copies(&self) -> bool {
         self.copied_end() > self.promotion_offset
     }
 
     /// The local offset below which all records are copied, by the target's log or by what an
     /// earlier run has stored.
-    pub(super) fn copied_end(&self) -> Offset {
+    pub(crate) fn copied_end(&self) -> Offset {
         self.copied_end_in_log().max(self.saved_progress)
     }
 
@@ -94,7 +94,7 @@ impl OffsetMap {
 
     /// The metadata to commit with the offset that stores the copy's progress. It identifies this
     /// promotion, and has the target's log end.
-    pub(super) fn progress_metadata(&self) -> String {
+    pub(crate) fn progress_metadata(&self) -> String {
         format!(
             "{} {}",
             self.origin_header(self.promotion_offset),
@@ -105,7 +105,7 @@ impl OffsetMap {
     /// Adopts the progress that an earlier run of copy-back has committed: `offset`, with its
     /// `metadata`. Ignores it if it belongs to another promotion, or if the target has lost records
     /// since. The target's log must have been scanned before.
-    pub(super) fn restore_progress(&mut self, offset: Offset, metadata: &str) {
+    pub(crate) fn restore_progress(&mut self, offset: Offset, metadata: &str) {
         let Some((promotion, target_end)) = metadata.split_once(' ') else {
             return;
         };
@@ -121,7 +121,7 @@ impl OffsetMap {
     /// Returns the local offset of a record in the target cluster. Below the promotion, both logs
     /// have the same offsets. A later copy names its local offset in a header. `None` if the local
     /// cluster has never had the record.
-    pub(super) fn local_offset_of(&self, record: &ConsumedRecord) -> Option<Offset> {
+    pub(crate) fn local_offset_of(&self, record: &ConsumedRecord) -> Option<Offset> {
         if record.offset < self.promotion_offset {
             return Some(record.offset);
         }
@@ -137,7 +137,7 @@ impl OffsetMap {
 
     /// Registers the next record of the target's log, as a copy or as a record that only the target
     /// has. Ignores rebuilt tombstones.
-    pub(super) fn add_target_record(&mut self, record: &ConsumedRecord) {
+    pub(crate) fn add_target_record(&mut self, record: &ConsumedRecord) {
         match self.local_offset_of(record) {
             Some(NO_ORIGIN) => {}
             origin => self.add_target_offset(record.offset, origin),
@@ -178,7 +178,7 @@ impl OffsetMap {
     }
 
     /// Assumes that the local records at `missing` get copied to the end of the target's log.
-    pub(super) fn assume_copied(&mut self, missing: Range<Offset>) {
+    pub(crate) fn assume_copied(&mut self, missing: Range<Offset>) {
         if !missing.is_empty() {
             self.copied_ranges.push(CopiedRange {
                 local: missing,
@@ -188,7 +188,7 @@ impl OffsetMap {
     }
 
     /// Records that the target's log is scanned up to this offset.
-    pub(super) fn set_scanned_end(&mut self, end: Offset) {
+    pub(crate) fn set_scanned_end(&mut self, end: Offset) {
         self.scanned_end = end;
     }
 
@@ -196,7 +196,7 @@ impl OffsetMap {
     /// where it has committed `target_offset` so far. The group skips no record that only the
     /// target has, and never moves back. Stopping before such a record makes it read some copies a
     /// second time.
-    pub(super) fn translate_group_offset(
+    pub(crate) fn translate_group_offset(
         &self,
         local_offset: Offset,
         target_offset: Option<Offset>,

@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use client::{Admin, ClientError, Cluster, CommittedOffset, TopicPartition};
+use client::{Admin, ClientError, Cluster, CommittedOffset, OffsetRanges, TopicPartition};
 use wire::ErrorCode;
 
-use super::offset_map::OffsetMap;
-use crate::failure::Failure;
-use crate::verbs::ranges::OffsetRanges;
+use crate::error::CopyBackError;
+use crate::offset_map::OffsetMap;
 
 type OffsetMaps = BTreeMap<TopicPartition, OffsetMap>;
 
 /// A group with offsets in the promoted topics.
-pub(super) struct GroupToCopy {
-    pub(super) id: String,
+pub(crate) struct GroupToCopy {
+    pub(crate) id: String,
     is_share: bool,
     local_offsets: Vec<CommittedOffset>,
     target_offsets: Vec<CommittedOffset>,
@@ -23,12 +22,12 @@ pub(super) struct GroupToCopy {
 
 /// Fetches, from both clusters, the offsets of each local group that has some in the promoted
 /// partitions, the keys of `offset_maps`. Skips the groups that match a pattern in `excluded`.
-pub(super) async fn fetch_groups(
+pub(crate) async fn fetch_groups(
     local: &Cluster,
     target: &Cluster,
     offset_maps: &OffsetMaps,
     excluded: &[String],
-) -> Result<Vec<GroupToCopy>, Failure> {
+) -> Result<Vec<GroupToCopy>, CopyBackError> {
     let local = Admin::new(local);
     let target = Admin::new(target);
     let excluded = Vec::from_iter(excluded.iter().map(|pattern| pattern.trim().to_owned()));
@@ -58,13 +57,9 @@ pub(super) async fn fetch_groups(
             }))
         };
 
-        groups.extend(fetch_group.await.map_err(|error| {
-            let mut failure = Failure::from(error);
-            failure.messages.push(format!(
-                "the group {} cannot be copied; --exclude-groups leaves it here",
-                listing.id
-            ));
-            failure
+        groups.extend(fetch_group.await.map_err(|source| CopyBackError::Group {
+            group: listing.id.clone(),
+            source,
         })?);
     }
     Ok(groups)
@@ -72,7 +67,7 @@ pub(super) async fn fetch_groups(
 
 /// Predicts the notes that copying the offsets of `groups` to the target cluster will give, once
 /// the `missing` records are copied. A note warns that a group will get records twice.
-pub(super) fn planned_notes(
+pub(crate) fn planned_notes(
     groups: &[GroupToCopy],
     missing: &OffsetRanges,
     offset_maps: &OffsetMaps,
@@ -108,7 +103,7 @@ impl GroupToCopy {
     /// Returns why this group's running members prevent copying its offsets to the target cluster,
     /// if they do. Local members always do. Members at the target may keep running if they would
     /// get no record that the group has processed locally.
-    pub(super) fn blocking_reason(
+    pub(crate) fn blocking_reason(
         &self,
         missing: &OffsetRanges,
         offset_maps: &OffsetMaps,
@@ -180,7 +175,7 @@ impl GroupToCopy {
 
     /// Fetches the group's current local offsets, translates them to the offsets of the copied
     /// records, and commits them in the `target` cluster. Returns notes for the user.
-    pub(super) async fn commit_at_target(
+    pub(crate) async fn commit_at_target(
         &self,
         local: &Cluster,
         target: &Admin,

@@ -4,28 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use client::{
-    Admin, Cluster, CommittedOffset, ConsumedRecord, ConsumerOptions, Isolation, OffsetReset,
-    TopicPartition,
+    Admin, Cluster, CommittedOffset, ConsumedRecord, ConsumerOptions, Isolation, OffsetRanges,
+    OffsetReset, OffsetSpec, RangeReader, TopicPartition,
 };
 use futures_util::future::join_all;
-use mirror::{PromotedTopic, Promotion};
+use mirror::{COPY_BACK_GROUP, PromotedTopic, Promotion};
 use records::Offset;
 
-use super::offset_map::OffsetMap;
-use crate::cli::Position;
-use crate::failure::Failure;
-use crate::verbs::config;
-use crate::verbs::ranges::{self, OffsetRanges, RangeReader};
+use crate::error::CopyBackError;
+use crate::offset_map::OffsetMap;
 
 /// So many offsets before the promotion are compared. The last of them may be markers of
 /// transactions.
 const COMPARED_OFFSETS: i64 = 20;
 
 /// Both clusters, and what the target has of each partition.
-pub(super) struct ClusterPair {
-    pub(super) local: Cluster,
-    pub(super) target: Cluster,
-    pub(super) offset_maps: BTreeMap<TopicPartition, OffsetMap>,
+pub struct ClusterPair {
+    pub(crate) local: Cluster,
+    pub(crate) target: Cluster,
+    pub(crate) offset_maps: BTreeMap<TopicPartition, OffsetMap>,
     /// The local consumer group whose offsets store how far the records are copied.
     progress_group: String,
 }
@@ -34,18 +31,18 @@ impl ClusterPair {
     /// Pairs the partitions of a promoted mirror in the local cluster with those in `target`. Fails
     /// unless `target` is the mirror's former source, and still has each topic with as many
     /// partitions.
-    pub(super) async fn open(
+    pub async fn open(
         local: Cluster,
         target: Cluster,
         promotion: &Promotion,
-        progress_group: String,
-    ) -> Result<ClusterPair, Failure> {
+        mirror_name: &str,
+    ) -> Result<ClusterPair, CopyBackError> {
         let target_id = target.info().cluster_id.unwrap_or_default();
         if target_id != promotion.cluster_id {
-            let expected = &promotion.cluster_id;
-            return Err(Failure::usage(format!(
-                "the target is the cluster {target_id}, and the mirror's source was {expected}"
-            )));
+            return Err(CopyBackError::WrongTarget {
+                found: target_id,
+                expected: promotion.cluster_id.clone(),
+            });
         }
 
         let mut offset_maps = BTreeMap::new();
@@ -61,14 +58,14 @@ impl ClusterPair {
                     target_topic
                 }
                 Ok(_) | Err(client::ClientError::UnknownTopic { .. }) => {
-                    return Err(Failure::failed(format!(
+                    return Err(CopyBackError::failed(format!(
                         "the target has deleted the topic {name}; copy all of it with 'walser topic copy', and delete it here"
                     )));
                 }
                 Err(error) => return Err(error.into()),
             };
             if target_topic.partitions.len() != ends.len() {
-                return Err(Failure::failed(format!(
+                return Err(CopyBackError::failed(format!(
                     "{name} has {} partitions here and {} at the target; add partitions until both have as many",
                     ends.len(),
                     target_topic.partitions.len()
@@ -88,7 +85,7 @@ impl ClusterPair {
             local,
             target,
             offset_maps,
-            progress_group,
+            progress_group: format!("{COPY_BACK_GROUP}{mirror_name}"),
         })
     }
 
@@ -97,19 +94,22 @@ impl ClusterPair {
     }
 
     /// Fetches the offset range that each promoted partition has in the local cluster.
-    pub(super) async fn local_ranges(&self, isolation: Isolation) -> Result<OffsetRanges, Failure> {
-        ranges::resolve_ranges(
+    pub(crate) async fn local_ranges(
+        &self,
+        isolation: Isolation,
+    ) -> Result<OffsetRanges, CopyBackError> {
+        Ok(client::resolve_ranges(
             &self.local,
             isolation,
             &self.topic_partitions(),
-            Position::Start..Position::End,
+            OffsetSpec::Earliest..OffsetSpec::Latest,
         )
-        .await
+        .await?)
     }
 
     /// Compares the last records before the mirror's promotion in both clusters, and fails if they
     /// differ. That can happen after a forced promotion, if the source had replaced records.
-    pub(super) async fn ensure_same_history(&self) -> Result<(), Failure> {
+    pub async fn ensure_same_history(&self) -> Result<(), CopyBackError> {
         let mut local_hashes = self.hash_records_before_promotion(&self.local).await?;
         for (position, target_hash) in self.hash_records_before_promotion(&self.target).await? {
             if local_hashes
@@ -117,7 +117,7 @@ impl ClusterPair {
                 .is_some_and(|local_hash| local_hash != target_hash)
             {
                 let (topic_partition, offset) = position;
-                return Err(Failure::failed(format!(
+                return Err(CopyBackError::failed(format!(
                     "the target has another record at offset {offset} of {topic_partition}, from before the promotion; \
                      copy that topic into a new one with 'walser topic copy', and delete it here"
                 )));
@@ -131,9 +131,9 @@ impl ClusterPair {
     async fn hash_records_before_promotion(
         &self,
         cluster: &Cluster,
-    ) -> Result<BTreeMap<(TopicPartition, Offset), u64>, Failure> {
-        let entire_log = Position::Start..Position::End;
-        let mut ranges = ranges::resolve_ranges(
+    ) -> Result<BTreeMap<(TopicPartition, Offset), u64>, CopyBackError> {
+        let entire_log = OffsetSpec::Earliest..OffsetSpec::Latest;
+        let mut ranges = client::resolve_ranges(
             cluster,
             Isolation::ReadUncommitted,
             &self.topic_partitions(),
@@ -171,10 +171,10 @@ impl ClusterPair {
 
     /// Describes what is not copied back to the mirror's former source: topics that were not
     /// promoted, delayed records and schemas.
-    pub(super) async fn describe_uncopied(
+    pub async fn describe_uncopied(
         &self,
         promotion: &Promotion,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, CopyBackError> {
         let mut notes = Vec::new();
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
         let target_topics = BTreeSet::from_iter(
@@ -200,7 +200,9 @@ impl ClusterPair {
             });
         }
 
-        let delays = config::fetch_topic_setting(&self.local, &promoted, "delivery.delay").await?;
+        let delays = Admin::new(&self.local)
+            .topic_setting(&promoted, "delivery.delay")
+            .await?;
         for (topic, _) in delays.iter().filter(|(_, value)| *value == "true") {
             notes.push(format!(
                 "{topic} can have delayed records; run this again once they are due"
@@ -216,9 +218,9 @@ impl ClusterPair {
     /// which records are copies of local ones. Also loads the progress that an earlier run has
     /// committed. Returns a note for each partition where the target has deleted records that might
     /// have shown an earlier copy.
-    pub(super) async fn scan_target(&mut self) -> Result<Vec<String>, Failure> {
-        let entire_log = Position::Start..Position::End;
-        let mut ranges = ranges::resolve_ranges(
+    pub(crate) async fn scan_target(&mut self) -> Result<Vec<String>, CopyBackError> {
+        let entire_log = OffsetSpec::Earliest..OffsetSpec::Latest;
+        let mut ranges = client::resolve_ranges(
             &self.target,
             Isolation::ReadUncommitted,
             &self.topic_partitions(),
@@ -231,7 +233,7 @@ impl ClusterPair {
         join_all(checks)
             .await
             .into_iter()
-            .collect::<Result<(), Failure>>()?;
+            .collect::<Result<(), CopyBackError>>()?;
 
         let mut trimmed = Vec::new();
         for (topic_partition, offset_map) in &self.offset_maps {
@@ -239,7 +241,7 @@ impl ClusterPair {
                 .get_mut(topic_partition)
                 .filter(|range| range.end >= offset_map.scanned_end());
             let range = range.ok_or_else(|| {
-                Failure::failed(format!("the target has lost records of {topic_partition}"))
+                CopyBackError::failed(format!("the target has lost records of {topic_partition}"))
             })?;
             if range.start > offset_map.scanned_end() {
                 trimmed.push(topic_partition.clone());
@@ -302,7 +304,10 @@ impl ClusterPair {
     /// Saves the progress of the copy: commits the ends of `local_ranges` in a local consumer
     /// group, as the offsets up to which the target cluster has all records. [`Self::scan_target`]
     /// must have read their copies before.
-    pub(super) async fn save_progress(&self, local_ranges: &OffsetRanges) -> Result<(), Failure> {
+    pub(crate) async fn save_progress(
+        &self,
+        local_ranges: &OffsetRanges,
+    ) -> Result<(), CopyBackError> {
         let offsets = self
             .offset_maps
             .iter()
@@ -326,7 +331,7 @@ impl ClusterPair {
 
     /// Returns the part of each of `local_ranges` that the target cluster lacks. Also returns a
     /// note for each partition whose uncopied records are already deleted locally.
-    pub(super) fn missing_ranges(
+    pub(crate) fn missing_ranges(
         &self,
         local_ranges: &OffsetRanges,
     ) -> (OffsetRanges, Vec<String>) {
@@ -356,7 +361,7 @@ async fn ensure_fully_replicated(
     target: &Cluster,
     topic_partition: &TopicPartition,
     high_watermark: Offset,
-) -> Result<(), Failure> {
+) -> Result<(), CopyBackError> {
     let topic = target.topic(&topic_partition.topic).await?;
     // The leader's log end can be looked up only by its epoch.
     let Some(epoch) = topic
@@ -369,7 +374,7 @@ async fn ensure_fully_replicated(
         .end_offset_for_epoch(&topic_partition.topic, topic_partition.partition, epoch)
         .await?
     {
-        Some(log_end) if log_end > high_watermark => Err(Failure::failed(format!(
+        Some(log_end) if log_end > high_watermark => Err(CopyBackError::failed(format!(
             "{topic_partition} gets records at the target, or its replicas have not confirmed the last ones; try again"
         ))),
         _ => Ok(()),
