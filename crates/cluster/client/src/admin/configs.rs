@@ -1,7 +1,8 @@
 //! Reads and changes the settings of topics and brokers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use wire::ErrorCode;
 use wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse, DescribeConfigsResult,
 };
@@ -198,6 +199,33 @@ impl Admin {
             results.extend(sending.await?);
         }
         Ok(results)
+    }
+
+    /// Reads the setting `key` of many topics. Topics without a value are left out. So is one of
+    /// several topics that has an error, because it may have been deleted meanwhile.
+    pub async fn topic_setting(
+        &self,
+        topics: &[&str],
+        key: &str,
+    ) -> Result<BTreeMap<String, String>, ClientError> {
+        let resources = Vec::from_iter(topics.iter().map(|&topic| ConfigResource::topic(topic)));
+        let results = self.describe_many_configs(&resources, Some(&[key])).await?;
+
+        let mut values = BTreeMap::new();
+        for (ConfigResource { name: topic, .. }, result) in resources.into_iter().zip(results) {
+            match result {
+                Ok(entries) => {
+                    let value = entries.into_iter().next().and_then(|entry| entry.value);
+                    values.extend(value.map(|value| (topic, value)));
+                }
+                Err(_) if topics.len() > 1 => {}
+                Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
+                    return Err(ClientError::UnknownTopic { topic });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(values)
     }
 
     /// Changes configs of a resource with IncrementalAlterConfigs.
