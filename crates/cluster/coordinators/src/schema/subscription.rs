@@ -43,10 +43,10 @@ pub(crate) fn decode_subscription(
     let topics = read_topics(reader)?.into_iter().map(Arc::from).collect();
     read_user_data(reader)?;
     // Some clients declare version 1 and write version 0.
-    let owned = if version >= 1 {
-        read_partitions(reader).unwrap_or_default()
-    } else {
-        Vec::new()
+    let owned = match version {
+        ..=0 => Vec::new(),
+        1 | 2 => read_partitions(reader).unwrap_or_default(),
+        _ => read_partitions(reader)?,
     };
     // The generation comes before the rack, and is skipped.
     let rack_id = if version >= 3 {
