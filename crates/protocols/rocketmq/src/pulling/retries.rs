@@ -225,7 +225,7 @@ impl RocketAgent {
             .driver
             .internal_client
             .replicas
-            .delete_topics(vec![topic.id], &broker::SubmitMode::Apply)
+            .delete_topics(vec![topic.id], &self.submit_mode())
             .await
             .pop()
             .transpose();
