@@ -52,6 +52,13 @@ impl Site {
             .ready()
     }
 
+    /// Starts node 1. The management API demands TLS if all of Kafka's listeners do.
+    fn start_with_plain_management(&self) -> Broker {
+        let host = format!("{}.1", self.net);
+        let listeners = format!("SASL_SSL://{host}:19092,SASL_PLAINTEXT://{host}:19096");
+        self.start(1, &format!("--set listeners={listeners}"))
+    }
+
     /// Runs a command as `user`, with `input` on its standard input.
     fn run_as(&self, user: &str, line: &str, input: &str) -> Refusal {
         let login = format!(
@@ -163,10 +170,7 @@ fn a_new_user_gets_nothing_of_a_deleted_one() {
 #[test]
 fn the_last_administrator_stays() {
     let site = Site::new(231);
-    // The management API demands TLS if all of Kafka's listeners do.
-    let host = format!("{}.1", site.net);
-    let listeners = format!("SASL_SSL://{host}:19092,SASL_PLAINTEXT://{host}:19096");
-    let _node = site.start(1, &format!("--set listeners={listeners}"));
+    let _node = site.start_with_plain_management();
     let admin = basic("admin", PASSWORD);
     let reason = "'admin' is the last administrator";
 
@@ -402,7 +406,7 @@ fn assert_audited(entries: &[Value], [what, name, old, new]: [&str; 4]) {
 #[test]
 fn each_way_in_writes_the_same_audit_entry() {
     let site = Site::new(237);
-    let node = site.start(1, "");
+    let node = site.start_with_plain_management();
     let admin = basic("admin", PASSWORD);
     let over_http = |request: &str, body: &str| {
         let (status, response) = site.http(request, &admin, body);
