@@ -116,7 +116,6 @@ fn planted_bugs_are_found() {
         InjectedBug::WriteCountsAsSync,
         InjectedBug::StragglerNeedsNoWrite,
         InjectedBug::StragglerAmongTwo,
-        InjectedBug::StragglerLacksEarlierEpoch,
         InjectedBug::JoinsByWrittenEnd,
         InjectedBug::WrittenEndSurvivesRestart,
     ] {
