@@ -112,6 +112,8 @@ pub struct Log {
     pub(crate) config: ArcSwap<LogConfig>,
     pub(crate) segments: ArcSwap<Vec<Arc<Segment>>>,
     pub(crate) log_start: AtomicI64,
+    /// Below `log_start` while a new one is being recorded.
+    pub(crate) stored_log_start: AtomicI64,
     pub(crate) log_end: AtomicI64,
     /// The checksum of the active segment's index files together with [`HAS_INDEX_CHECKSUM`], or 0
     /// if they are not durable.

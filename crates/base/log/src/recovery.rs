@@ -278,6 +278,7 @@ impl Log {
             config: ArcSwap::new(config),
             segments: ArcSwap::from_pointee(segments.clone()),
             log_start: AtomicI64::new(log_start.0),
+            stored_log_start: AtomicI64::new(log_start.0),
             log_end: AtomicI64::new(log_end.0),
             index_checksum: AtomicU64::new(pack_index_checksum(recovery.valid_index_checksum)),
             durable_end: AtomicI64::new(durable_end.min(log_end).0),

@@ -384,11 +384,19 @@ impl Log {
             }
             return Err(error);
         }
+        self.stored_log_start
+            .fetch_max(new_start.0, Ordering::AcqRel);
 
         self.epochs
             .update(|epochs| epochs.truncate_from_start(new_start));
         self.mark_start_explicit(Offset(old_start), new_start)
             .map(|()| true)
+    }
+
+    /// The log start that a crash would leave. Readers see a new log start before that.
+    #[must_use]
+    pub fn stored_log_start(&self) -> Offset {
+        Offset(self.stored_log_start.load(Ordering::Acquire))
     }
 
     /// Whether the log start was set on purpose, so that other replicas may delete what lies below

@@ -103,10 +103,10 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
         });
     let partitions: Vec<_> = plan.collect();
     if !request.dry_run {
-        let changed = partitions
+        // Also an empty range is sent, because followers may still lack an earlier trim.
+        let ranges = partitions
             .iter()
-            .filter(|partition| partition.new_start > partition.start);
-        let ranges = changed.map(|trimmed| (trimmed.partition, trimmed.start..trimmed.new_start));
+            .map(|trimmed| (trimmed.partition, trimmed.start..trimmed.new_start));
         call.agent.delete_records(&topic, ranges.collect()).await?;
     }
     Ok(Json(Trimmed {

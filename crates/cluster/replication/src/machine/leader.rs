@@ -461,6 +461,14 @@ impl Leader {
             .any(|follower| follower.node == node && follower.is_in_isr)
     }
 
+    /// The followers that the metadata may list as in sync by now.
+    pub fn possibly_in_sync_followers(&self) -> impl Iterator<Item = NodeId> {
+        self.followers
+            .iter()
+            .filter(|follower| follower.is_in_isr || follower.is_joining())
+            .map(|follower| follower.node)
+    }
+
     /// How many replicas are in sync, with the leader.
     #[must_use]
     pub fn isr_size(&self) -> usize {

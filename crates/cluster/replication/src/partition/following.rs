@@ -161,7 +161,9 @@ impl Partition {
             leader_epoch: epoch,
             offset: bounds.log_end,
             last_epoch: bounds.last_epoch,
-            log_start: bounds.log_start,
+            log_start: self
+                .log_if_open()
+                .map_or(bounds.log_start, |log| log.stored_log_start()),
             bytes_max: PARTITION_BYTES_MAX,
             // The fetcher numbers the position when it sends it.
             serial: 0,

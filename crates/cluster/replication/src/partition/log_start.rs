@@ -97,14 +97,16 @@ impl Partition {
         let (Role::Leader(leader), false) = (state.replica.role(), self.is_stopped()) else {
             return Err(LeadershipLost);
         };
-        let mut copies = 1;
+        let mut confirmed = Vec::new();
         for follower in &mut state.followers {
             if follower.stored_log_start < self.log_start_to_send(&follower.position, log_start) {
                 follower.queue_offset_update(OffsetUpdateTiming::Immediately);
-            } else if leader.is_in_isr(follower.session.node()) {
-                copies += 1;
+            } else {
+                confirmed.push(follower.session.node());
             }
         }
-        Ok(copies >= leader.isr_size())
+        Ok(leader
+            .possibly_in_sync_followers()
+            .all(|node| confirmed.contains(&node)))
     }
 }

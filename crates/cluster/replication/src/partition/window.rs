@@ -162,7 +162,7 @@ impl Partition {
             serial: position.serial,
             stored_end: ends.stored_end,
             written_end: ends.log_end,
-            log_start: log.log_start(),
+            log_start: log.stored_log_start(),
         };
         (is_unchanged && self.log_dir_failure().is_none()).then_some(ack)
     }

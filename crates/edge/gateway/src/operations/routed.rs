@@ -5,7 +5,7 @@
 
 use broker::SubmitMode;
 use broker::access::{Action, Resource};
-use broker::admin::{Administration, ChangePlan, ExecutionMode, SingleOperation};
+use broker::admin::{AdminOperation, Administration, ChangePlan, ExecutionMode, SingleOperation};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
@@ -19,7 +19,7 @@ struct Routed<O> {
     apply: BoxFuture<'static, Result<()>>,
 }
 
-impl<O: SingleOperation> SingleOperation for Routed<O> {
+impl<O: AdminOperation> SingleOperation for Routed<O> {
     type Output = ();
     type Error = Error;
 
@@ -44,7 +44,7 @@ impl Agent {
     /// node. Neither runs unless the caller has the operation's permissions.
     pub(super) async fn execute_routed(
         &self,
-        operation: impl SingleOperation,
+        operation: impl AdminOperation,
         plan: BoxFuture<'static, ChangePlan>,
         apply: BoxFuture<'static, Result<()>>,
     ) -> Result<()> {

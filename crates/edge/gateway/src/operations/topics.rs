@@ -106,7 +106,10 @@ impl Agent {
             topic: topic.name.to_string(),
             new_starts: new_starts.collect(),
         };
-        let plan = trim.describe(|partition| Some(Offset(ranges.get(&partition)?.start)));
+        let plan = trim.describe(|partition| {
+            let range = ranges.get(&partition).filter(|range| !range.is_empty())?;
+            Some(Offset(range.start))
+        });
 
         let apply = self
             .clone()
@@ -131,6 +134,7 @@ impl Agent {
             })
             .await
             {
+                Ok(()) if range.is_empty() => {}
                 Ok(()) => trimmed.push(partition.to_string()),
                 // Stop here, because the other partitions would take as long to fail.
                 Err(error) if !error.is(Kind::Conflict) => {

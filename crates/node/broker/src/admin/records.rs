@@ -1,17 +1,19 @@
 //! The operation that trims the partitions of a topic.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use access::{Action, Resource};
-use env::clock::timeout;
+use drivers::Drivers;
+use env::clock::{Deadline, timeout_at};
 use futures_util::future::join_all;
 use records::Offset;
 use replicas::error::PartitionError;
 use replicas::offsets::OffsetError;
-use replicas::{SubmitMode, TopicRef};
+use replicas::{Replicas, SubmitMode, TopicRef};
 use replication::{LeadershipLost, Partition};
 
-use super::operation::{Administration, ChangePlan, DONE, SingleOperation, value_change};
+use super::operation::{AdminOperation, Administration, ChangePlan, DONE, value_change};
 
 /// How long a trim waits for the followers. A dead one leaves the ISR before that.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -25,6 +27,9 @@ pub struct DeleteRecords {
     /// Each partition with its new log start offset. `None` stands for the high watermark.
     pub new_starts: Vec<(i32, Option<Offset>)>,
 }
+
+/// A partition whose leader has been trimmed.
+type TrimResult = Result<Arc<Partition>, OffsetError>;
 
 impl DeleteRecords {
     /// Describes the trim for the audit log. `old_start` returns the log start offset of a
@@ -42,9 +47,38 @@ impl DeleteRecords {
             changes.collect(),
         )
     }
+
+    /// Trims this node's replicas, and waits for the disk. A dry run checks only the leadership and
+    /// the topic's `cleanup.policy`.
+    fn trim_here(
+        self,
+        replicas: &Replicas,
+        drivers: &Drivers,
+        mode: &SubmitMode,
+    ) -> Result<Vec<TrimResult>, PartitionError> {
+        let topic = replicas.topic(TopicRef::Name(&self.topic))?;
+        if topic.internal {
+            return Err(PartitionError::Internal);
+        }
+
+        let trim = |(index, new_start)| {
+            let partition = topic.leader_partition(index)?;
+            let cleanup = topic.config().log.cleanup;
+            if cleanup.compact && !cleanup.delete {
+                return Err(OffsetError::NotDeletable);
+            }
+            if !matches!(mode, SubmitMode::ValidateOnly) {
+                // The service for delayed delivery goes first, as it may object to deleting records
+                // that it has not delivered yet.
+                drivers.delays.delete_records(&partition, new_start)?;
+            }
+            Ok(partition)
+        };
+        Ok(self.new_starts.into_iter().map(trim).collect())
+    }
 }
 
-impl SingleOperation for DeleteRecords {
+impl AdminOperation for DeleteRecords {
     type Output = Vec<Result<Offset, OffsetError>>;
     type Error = PartitionError;
 
@@ -57,44 +91,35 @@ impl SingleOperation for DeleteRecords {
         self.describe(|index| Some(topic.as_ref()?.leader_partition(index).ok()?.log_start()))
     }
 
-    /// A dry run checks the leadership and the topic's `cleanup.policy`, and returns the present
-    /// log start offsets.
-    async fn apply(
-        self,
+    /// Trims all partitions first, and then waits for their followers together.
+    async fn apply_all(
+        trims: Vec<DeleteRecords>,
         admin: &Administration,
         mode: &SubmitMode,
-    ) -> Result<Self::Output, PartitionError> {
-        let topic = admin.replicas.topic(TopicRef::Name(&self.topic))?;
-        if topic.internal {
-            return Err(PartitionError::Internal);
-        }
-
-        let is_dry_run = matches!(mode, SubmitMode::ValidateOnly);
-        let drivers = admin.drivers.clone();
-        let trim = move |(index, new_start)| {
-            let partition = topic.leader_partition(index)?;
-            let cleanup = topic.config().log.cleanup;
-            if cleanup.compact && !cleanup.delete {
-                return Err(OffsetError::NotDeletable);
-            }
-            if !is_dry_run {
-                // The service for delayed delivery goes first, as it may object to deleting records
-                // that it has not delivered yet.
-                drivers.delays.delete_records(&partition, new_start)?;
-            }
-            Ok(partition)
-        };
+    ) -> Vec<Result<Self::Output, PartitionError>> {
+        let (replicas, drivers) = (admin.replicas.clone(), admin.drivers.clone());
+        let mode = mode.clone();
         // Each partition costs a write to the disk and perhaps a sync.
-        let trimming = env::blocking(move || Vec::from_iter(self.new_starts.into_iter().map(trim)));
+        let trimming = env::blocking(move || {
+            Vec::from_iter(
+                trims
+                    .into_iter()
+                    .map(|trim| trim.trim_here(&replicas, &drivers, &mode)),
+            )
+        });
         let trimmed = match trimming.await {
             Ok(results) => results,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         };
 
-        let confirmations = trimmed
-            .into_iter()
-            .map(async |partition| replicated_log_start(&*partition?).await);
-        Ok(join_all(Vec::from_iter(confirmations)).await)
+        let deadline = Deadline::after(REPLICATION_TIMEOUT);
+        let confirm_topic = async |partitions: Result<Vec<TrimResult>, PartitionError>| {
+            let confirmations = partitions?
+                .into_iter()
+                .map(|trimmed| replicated_log_start(trimmed, deadline));
+            Ok(join_all(Vec::from_iter(confirmations)).await)
+        };
+        join_all(Vec::from_iter(trimmed.into_iter().map(confirm_topic))).await
     }
 
     fn audit_result(results: &Self::Output) -> Option<String> {
@@ -107,10 +132,14 @@ impl SingleOperation for DeleteRecords {
 }
 
 /// The log start offset of a partition, once the next leader would have it too.
-async fn replicated_log_start(partition: &Partition) -> Result<Offset, OffsetError> {
+async fn replicated_log_start(
+    trimmed: TrimResult,
+    deadline: Deadline,
+) -> Result<Offset, OffsetError> {
+    let partition = trimmed?;
     let log_start = partition.log_start();
     let waiting = partition.wait_until_log_start_is_replicated();
-    match timeout(REPLICATION_TIMEOUT, waiting).await {
+    match timeout_at(deadline, waiting).await {
         Some(Ok(())) => Ok(log_start),
         Some(Err(LeadershipLost)) => Err(PartitionError::NotLeader.into()),
         None => Err(OffsetError::Unavailable(

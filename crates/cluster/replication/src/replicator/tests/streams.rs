@@ -339,6 +339,14 @@ async fn a_log_start_is_replicated_once_all_in_sync_followers_have_stored_it() {
         cluster.nodes[1].partition(0).local_start() == Offset(1)
     })
     .await;
+    // The stalled follower reports this record as written, together with a log start.
+    until("the unsynced log start", || {
+        stall.0.partition(0).local_start() == Offset(1)
+    })
+    .await;
+    cluster.nodes[0].append(0, "second").unwrap();
+    until("the copy", || log_end(&stall.0) == Offset(2)).await;
+    env::clock::sleep(Duration::from_millis(100)).await;
     assert!(!waiting.is_finished(), "a follower has not synced it");
 
     let stalled = stall.0.clone();
