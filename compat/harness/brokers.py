@@ -80,7 +80,7 @@ class Broker:
         self.settings = dict(SETTINGS if settings is None else settings)
         self.process = None
         shutil.rmtree(work, ignore_errors=True)
-        work.mkdir(parents=True)
+        work.mkdir(parents=True, exist_ok=True)
 
     @property
     def bootstrap(self):

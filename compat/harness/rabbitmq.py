@@ -65,7 +65,7 @@ def start(work: Path, cleanup: ExitStack, protocols: Sequence[str] = ("amqp",), 
     member = member or Member()
     home, ports = from_conda(PIN), {protocol: brokers.free_port() for protocol in protocols}
     shutil.rmtree(work, ignore_errors=True)
-    work.mkdir(parents=True)
+    work.mkdir(parents=True, exist_ok=True)
     lines = [PROTOCOLS[protocol][1].format(port=port) for protocol, port in ports.items()]
     lines += ["listeners.tcp = none"] * ("amqp" not in ports)
     lines += ["stomp.listeners.tcp = none"] * ("web-stomp" in ports and "stomp" not in ports)

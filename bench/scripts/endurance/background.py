@@ -23,7 +23,7 @@ from harness.lab import expect, until
 BUCKET = WORK / "bucket"
 EXPORT = WORK / "export"
 SETTINGS = {"log.retention.check.interval.ms": "500", "log.cleaner.backoff.ms": "500", "remote.log.manager.task.interval.ms": "500",
-            "remote.storage.url": BUCKET.as_uri()}
+            "remote.storage.url": BUCKET.as_uri(), "balance.disk.max.percent": "99"}
 SMALL_SEGMENTS = "segment.bytes=8388608"
 # The second writer sends 10 MB a second, so one of its small segments is full about every second.
 WRITER_RATE, WRITER_BODY, WRITER_KEYS = 100, os.urandom(100_000), 20

@@ -4,7 +4,7 @@ Mosquitto is one process that neither replicates nor writes a message, so it sho
 """
 
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 
 import acknowledgements
@@ -54,6 +54,6 @@ def table(names: list[str]) -> publishing.Table:
                 cells = stalls.row(name, walser(cleanup, environments()))
             else:
                 # It has no sync that could stall.
-                cells = stalls.row(name, mosquitto(cleanup), ["healthy"])
+                cells = stalls.row(name, mosquitto(cleanup), {"healthy": nullcontext})
             rows.append(dict(zip(["server with stalls", *stalls.COLUMNS], cells, strict=False)))
     return [HEAD, *([it.get(column, "") for column in HEAD] for it in rows)]

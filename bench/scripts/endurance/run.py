@@ -21,12 +21,12 @@ from clients.mqtt.lab import MOSQUITTO_PIN
 from harness import brokers, install, natsserver, preload, publishing, rabbitmq
 from harness.lab import expect
 
-PARTS = ("hour", "paper", "backlog", "slow-nodes", "stalls", "acknowledgements", "mqtt-acknowledgements", "background")
+PARTS = ("hour", "paper", "backlog", "slow-nodes", "stalls", "device-stalls", "acknowledgements", "mqtt-acknowledgements", "background")
 PEERS = {"Kafka": "Apache Kafka 4.4.0", "RabbitMQ": f"RabbitMQ {rabbitmq.VERSION}", "NATS": f"nats-server {natsserver.VERSION}",
          "Mosquitto": f"Mosquitto {MOSQUITTO_PIN.partition('=')[2]}"}
 # The servers of the parts that do not run just Walser and Kafka.
 SERVERS = {"slow-nodes": [*NAMES, "RabbitMQ"], "stalls": ["Walser", "RabbitMQ"], "acknowledgements": [*NAMES, "RabbitMQ", "NATS"],
-           "mqtt-acknowledgements": ["Walser", "Mosquitto"], "background": ["Walser"]}
+           "mqtt-acknowledgements": ["Walser", "Mosquitto"], "background": ["Walser"], "device-stalls": ["Walser", "RabbitMQ"]}
 # The records of a run, by the records in a batch.
 PAPER_RECORDS = {50: 10_000_000, 1: 1_000_000}
 BACKLOG_RECORDS, BACKLOG_BYTES = 300_000_000, 100
@@ -100,6 +100,10 @@ def measure(part: str, names: list[str], scale: float, plots: Path) -> publishin
         import mqtt_acknowledgements
 
         return mqtt_acknowledgements.table(names)
+    if part == "device-stalls":
+        import device_stalls
+
+        return device_stalls.table(names)
     if part == "background":
         import background
 
@@ -135,7 +139,7 @@ def main() -> None:
         os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
     install.kafka()
     brokers.Broker.binary = options.binary.resolve()
-    if options.part in ("stalls", "acknowledgements", "mqtt-acknowledgements", "background"):
+    if options.part in SERVERS and options.part != "slow-nodes":
         acknowledgements.prepare()
     if "RabbitMQ" in options.server:
         rabbitmq.isolate()

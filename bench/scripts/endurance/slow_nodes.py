@@ -42,9 +42,10 @@ Writers = Callable[[str, int, ExitStack], list[Send]]
 
 @dataclass
 class Result:
-    """What the writer saw that was hit hardest."""
+    """What the writer saw that was hit hardest, and the longer pause of the other two."""
 
     pause_seconds: float
+    others_pause_seconds: float
     share_of_rate: float
 
 
@@ -152,9 +153,9 @@ def play(writers: Writers, faults: Faults, node: int, warm_seconds: float) -> Re
             writer.result()
 
     marks = ([began, *(it for it in own if began < it < ended), ended] for own in times)
-    pause = max(later - earlier for own in marks for earlier, later in pairwise(own))
+    *_, others_pause, pause = sorted(max(later - earlier for earlier, later in pairwise(own)) for own in marks)
     share = min(rate(it, began + RATE_FROM, began + RATE_UNTIL) / rate(it, began - HEALTHY_SECONDS, began) for it in times)
-    return Result(pause, share)
+    return Result(pause, others_pause, share)
 
 
 def waits_for_syncs(writers: Writers) -> bool:
@@ -181,6 +182,7 @@ def row(title: str, writers: Writers, warm_seconds: float = 0) -> list[str]:
             warm_seconds = 0
             print(title, event, results[-1], flush=True)
         cells.append(publishing.spread([it.pause_seconds for it in results], 2))
+        cells.append(publishing.spread([it.others_pause_seconds for it in results], 2))
         cells.append(publishing.spread([it.share_of_rate for it in results], 2))
     return [*cells, "yes" if waits_for_syncs(writers) else "no"]
 
@@ -188,7 +190,7 @@ def row(title: str, writers: Writers, warm_seconds: float = 0) -> list[str]:
 def table(names: list[str]) -> publishing.Table:
     """A row for each server."""
     WORK.mkdir(parents=True, exist_ok=True)
-    rows = [["server", *(f"{event}: {figure}" for event in EVENTS for figure in ("pause in s", "rate")), "waits for syncs"]]
+    rows = [["server", *(f"{event}: {figure}" for event in EVENTS for figure in ("pause in s", "pause of the others in s", "rate")), "waits for syncs"]]
     for name in names:
         with ExitStack() as cleanup:
             if name == "RabbitMQ":

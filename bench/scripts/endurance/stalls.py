@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import cycle
+from pathlib import Path
 
 from acknowledgements import NODES, WARM_SECONDS, Load, Run, produce, publish
 from servers import WORK, Servers
@@ -21,19 +22,31 @@ STALL_SECONDS = 0.06
 PERIOD_SECONDS = 1
 FIGURES = {"median": "p50_us", "p99": "p99_us"}
 
+# Stalls while its context lasts.
+Disk = Callable[[], AbstractContextManager[None]]
+# By their names. Each holds while its context lasts.
+Conditions = dict[str, Callable[[], AbstractContextManager[None]]]
+
 
 @contextmanager
-def stalls() -> Iterator[None]:
-    """The syncs of one node after the other hang for a moment."""
+def hung_syncs(faults: Path) -> Iterator[None]:
+    """The syncs of one node hang."""
+    EVENTS["syncs hang"].save(faults)
+    yield
+    HEALTHY.save(faults)
+
+
+@contextmanager
+def in_turn(disks: Iterable[Disk]) -> Iterator[None]:
+    """One disk after the other stalls for a moment."""
     is_over = threading.Event()
 
     def stall_in_turn() -> None:
-        for path in cycle(FAULT_FILES):
+        for stalled in cycle(disks):
             if is_over.wait(PERIOD_SECONDS - STALL_SECONDS):
                 return
-            EVENTS["syncs hang"].save(path)
-            is_over.wait(STALL_SECONDS)
-            HEALTHY.save(path)
+            with stalled():
+                is_over.wait(STALL_SECONDS)
 
     thread = threading.Thread(target=stall_in_turn)
     thread.start()
@@ -44,16 +57,16 @@ def stalls() -> Iterator[None]:
         thread.join()
 
 
-CONDITIONS: dict[str, Callable[[], AbstractContextManager[None]]] = {"healthy": nullcontext, "stalls": stalls}
+CONDITIONS: Conditions = {"healthy": nullcontext, "stalls": partial(in_turn, [partial(hung_syncs, it) for it in FAULT_FILES])}
 COLUMNS = [f"{condition}: {figure} in ms" for condition in CONDITIONS for figure in FIGURES]
 
 
-def row(title: str, run: Run, conditions: Iterable[str] = CONDITIONS) -> list[str]:
+def row(title: str, run: Run, conditions: Conditions = CONDITIONS) -> list[str]:
     """The latencies under each condition."""
     run(LOAD, WARM_SECONDS)
     cells = [title]
-    for condition in conditions:
-        with CONDITIONS[condition]():
+    for condition in conditions.values():
+        with condition():
             latencies = [run(LOAD, SECONDS)["latency"] for _ in range(publishing.REPEATS)]
         cells += [publishing.spread([it[key] / 1000 for it in latencies], 2) for key in FIGURES.values()]
     print(*cells, sep=" | ", flush=True)
