@@ -17,6 +17,7 @@ mod dispatching;
 mod pending_dead_letters;
 mod requests;
 mod streaming;
+mod unstable_tail;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use tokio::sync::mpsc;
 use self::backlog::Backlog;
 use self::consumers::ConsumerSet;
 use self::pending_dead_letters::PendingDeadLetters;
+use self::unstable_tail::UnstableTail;
 use super::dead_letters::{self, DeadLetter, DeadLetterAttempt};
 use super::queue_manager::QueueManager;
 use super::rpc::{QueueRequest, QueueResponse};
@@ -81,6 +83,7 @@ struct Dispatcher {
     backlog: Option<Backlog>,
     /// The end of the log when it was last checked for delayed messages and transactions.
     gap_check_end: Offset,
+    unstable_tail: UnstableTail,
     consumers: ConsumerSet,
     /// The end of the log at the last complete dispatch pass. It stays at a record with a TTL of
     /// zero while that waits for a consumer.
@@ -294,6 +297,7 @@ impl Dispatcher {
                 })
                 .collect(),
             gap_check_end: Offset::ZERO,
+            unstable_tail: UnstableTail::default(),
             consumers: ConsumerSet::default(),
             dispatched_end: Offset::MAX,
             dispatch_starts_at: if may_be_claimed {
@@ -403,6 +407,7 @@ impl Dispatcher {
             };
             if is_pass_complete || stalled_at.is_some_and(|since| now >= since + READ_STALL_TIMEOUT)
             {
+                self.measure_unstable_tail().await;
                 self.handle_postponed_requests();
             }
             self.respond_to_fetches();

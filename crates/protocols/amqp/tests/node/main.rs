@@ -395,6 +395,50 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
 }
 
 #[test]
+fn an_open_transaction_counts_against_a_limit_only_with_its_bodies() {
+    live(&Sim::new(1), async |mut bench| {
+        let mut arguments = fields::TableBuilder::default();
+        // Room for the open message, and for two of three bytes.
+        arguments.put("x-max-length-bytes", fields::Value::long(10));
+        arguments.put("x-overflow", fields::Value::text("reject-publish"));
+        let limited = NewQueue {
+            name: "limited",
+            is_durable: true,
+            arguments: arguments.table(),
+            ..NewQueue::default()
+        };
+        bench.connection.declare_queue(limited).await.unwrap();
+
+        let agent = bench.connection.agent().clone();
+        let gateway = agent.gateway();
+        let flow = agent.new_write_flow();
+        let transactor = Transactor::new(gateway.internal_client().router.clone());
+        let topic = gateway.topic("limited").unwrap();
+        let places = vec![(topic.name.clone(), 0)];
+        let open = transactor
+            .begin(&flow, places, Duration::from_secs(100))
+            .await
+            .unwrap();
+        let mut batch = BatchBuilder::new(Codec::None);
+        batch.push(
+            Timestamp(gateway.env().clock.wall_ms()),
+            None,
+            Some(b"open"),
+            &[],
+        );
+        open.append((&topic, 0), (batch.build().unwrap(), false), 0)
+            .await
+            .unwrap();
+
+        let mut fitted = Vec::new();
+        for _ in 0..3 {
+            fitted.push(bench.commit(&[message("limited")], &[]).await.is_ok());
+        }
+        assert_eq!(fitted, [true, true, false]);
+    });
+}
+
+#[test]
 fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
     live(&Sim::new(1), async |mut bench| {
         let agent = bench.connection.agent().clone();

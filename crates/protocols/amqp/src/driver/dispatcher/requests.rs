@@ -245,11 +245,19 @@ impl Dispatcher {
                 .map(PriorityLevel::acquired_count)
                 .sum();
             let (extra_count, extra_bytes) = match request {
-                QueueRequest::CountAll { for_deletion } => {
+                QueueRequest::CountAll { for_deletion: true } => {
                     let in_transit = self.dead_letters.len() + self.consumers.in_transit_count();
-                    let in_transit = if for_deletion { in_transit } else { 0 };
-                    let (count, bytes) = self.size_behind_open_transactions();
-                    (count + i64::try_from(in_transit).unwrap_or(0), bytes)
+                    let Range { start, end } = self.unstable_offsets();
+                    (
+                        (end - start).max(0) + i64::try_from(in_transit).unwrap_or(0),
+                        0,
+                    )
+                }
+                QueueRequest::CountAll {
+                    for_deletion: false,
+                } => {
+                    let size = self.unstable_tail.size_max(self.queue.arguments.bytes_max);
+                    (size.messages, size.bytes)
                 }
                 _ => (0, 0),
             };
@@ -276,39 +284,6 @@ impl Dispatcher {
                 drop(responder.send(QueueResponse::Counted(depth)));
             }
         }
-    }
-
-    /// Returns upper bounds for the number and the bytes of the committed messages that consumers
-    /// cannot see yet, because an earlier transaction is open. The bytes are only computed for a
-    /// queue with a byte limit.
-    fn size_behind_open_transactions(&self) -> (i64, i64) {
-        let counted_end = match &self.backlog {
-            Some(backlog) if self.read_stall.is_none() => {
-                backlog.counted_end.max(self.partition.log_start())
-            }
-            _ => self.partition.last_stable_offset(),
-        };
-        let end = self.partition.high_watermark();
-        let count = (end - counted_end).max(0);
-        let Some(bytes_max) = self.queue.arguments.bytes_max.filter(|_| count > 0) else {
-            return (count, 0);
-        };
-
-        // Records that cannot be measured at once count as a full queue.
-        // The limit of the read, and that it returns at least one batch.
-        let read_size = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
-        let log = self.partition.touch_log_if_open();
-        let slice = log.and_then(|log| {
-            log.try_read(counted_end..end, read_size, broker::DiskWait::Never)
-                .ok()?
-        });
-        let complete_slice = slice.filter(|slice| slice.next_offset >= end);
-        (
-            count,
-            complete_slice
-                .and_then(|slice| slice.len().try_into().ok())
-                .unwrap_or(bytes_max),
-        )
     }
 
     /// Drops all messages that wait for a consumer. Pending dead letters go too if the queue has no
