@@ -121,7 +121,7 @@ For every change, CI runs 1,400 trials on simulated disks, 30 kills, and [the co
 ## A cluster under faults
 
 `cargo xtask full schedules` runs the rules of replication through a million seeded schedules of lost messages, crashes and
-elections. It passed at commit {/commits/schedules}. The tests of that simulation must also catch eight planted bugs.
+elections. It passed at commit {/commits/schedules}. The tests of that simulation must also catch planted bugs.
 
 `cargo xtask chaos` kills, freezes, cuts off, stops and fills up the nodes of real clusters. It also makes an operator's mistakes:
 wiped nodes, old copies and snapshots, and replaced or removed nodes. No acknowledged record was lost or reordered, and each transaction

@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
+use broker::read::Isolation;
 use gateway::Result;
 use records::Offset;
 
 use super::Dispatcher;
 use super::backlog::Backlog;
+use crate::driver::rpc::QueueRequest;
 use crate::driver::slots::BacklogCounts;
 use crate::message::DispatchInfo;
 
@@ -118,6 +120,44 @@ impl Dispatcher {
 
         backlog.mark_requeued(window.offsets.end..offsets.end);
         Ok(())
+    }
+
+    /// The acknowledged records that no count of the ready messages includes.
+    pub(super) fn unstable_offsets(&self) -> Range<Offset> {
+        let start = match &self.backlog {
+            Some(backlog) if self.read_stall.is_none() => {
+                backlog.counted_end.max(self.partition.log_start())
+            }
+            _ => self.partition.last_stable_offset(),
+        };
+        start..self.partition.high_watermark()
+    }
+
+    /// Brings the measurement up to date, if a publisher waits for it. While the same transaction
+    /// stays open, it reads each record only once.
+    pub(super) async fn measure_unstable_tail(&mut self) {
+        let is_needed = self.postponed_requests.iter().any(|(request, _)| {
+            matches!(
+                request,
+                QueueRequest::CountAll {
+                    for_deletion: false
+                }
+            )
+        });
+        if !is_needed {
+            return;
+        }
+
+        self.unstable_tail.set_offsets(self.unstable_offsets());
+        let replicas = &self.queue_manager.internal_client.replicas;
+        for _ in 0..READS_PER_PASS_MAX {
+            let Some(from) = self.unstable_tail.first_unmeasured() else {
+                return;
+            };
+            let read = replicas.try_read_entries(&self.partition, from, Isolation::Stored);
+            let Ok(window) = read.await else { return };
+            self.unstable_tail.measure(&window);
+        }
     }
 
     /// Starts to count the waiting messages by reading the log, if offsets no longer tell their
