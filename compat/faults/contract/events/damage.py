@@ -88,7 +88,8 @@ def damage_only_replica(stage: Stage, node: Machine) -> None:
     stage.named(DAMAGED, node)
     stage.leave()
     node.stop()
-    for path, segment in intact.items():
+    # A queue whose reader has passed the damage may have freed that segment.
+    for path, segment in (it for it in intact.items() if it[0].exists()):
         with open(path, "r+b") as file:
             file.write(segment)
         for derived in path.with_suffix(".index"), path.with_suffix(".timeindex"), path.with_name("quarantine"):
