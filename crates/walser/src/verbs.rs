@@ -13,6 +13,7 @@ pub(crate) mod consume;
 mod credentials;
 mod decoded;
 pub(crate) mod dlq;
+mod dry_run;
 pub(crate) mod dump;
 #[cfg(feature = "export")]
 pub(crate) mod export;

@@ -15,6 +15,7 @@ use wire::ErrorCode;
 
 use super::backlogs::print_dry_run_notice;
 use super::connect;
+use super::dry_run::require_alter_on_cluster;
 use super::recover::NodeClient;
 use super::user::print_result;
 use crate::cli::connection::ConnectionArgs;
@@ -158,6 +159,7 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
     if args.dry_run {
         // Kafka's protocol cannot validate ACLs. A listing at least fails if there can be none.
         admin.list_acls().await.map_err(explain_security_disabled)?;
+        require_alter_on_cluster(&cluster).await?;
         authorizer.check_syntax(&acls)?;
         print_dry_run_notice();
         return print_acls(&acls, &authorizer, &args.of.connection, "would add\n");
@@ -320,6 +322,7 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
         return Err(Failure::not_found("nothing was removed"));
     }
     if args.dry_run {
+        require_alter_on_cluster(&cluster).await?;
         print_dry_run_notice();
         return print_acls(&acls, &authorizer, &args.of.connection, "would remove\n");
     }

@@ -11,6 +11,7 @@ use insight::access::UserRemains;
 use insight::request::InsightRequest;
 use serde_json::json;
 
+use super::dry_run::require_alter_on_cluster;
 use super::recover::NodeClient;
 use super::{backlogs, connect, credentials};
 use crate::cli::connection::ConnectionArgs;
@@ -121,6 +122,7 @@ async fn set_password(
         Disconnect::Always => true,
     };
     if args.dry_run {
+        require_alter_on_cluster(&cluster).await?;
         let action = match (is_new, disconnects) {
             (true, _) => "create",
             (false, false) => "change the password of",

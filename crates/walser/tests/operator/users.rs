@@ -465,6 +465,22 @@ fn each_way_in_writes_the_same_audit_entry() {
 }
 
 #[test]
+fn a_repeated_trim_asks_the_leader_again() {
+    let site = Site::new(234);
+    let node = site.start(1, "");
+    site.as_admin("topic create orders --partitions 1 -r 1");
+    site.run_as("admin", "topic produce orders", "a\nb\nc\n");
+    for _ in 0..2 {
+        site.as_admin("topic trim orders --before 2 --yes");
+    }
+    assert_eq!(node.stop(), Some(0));
+
+    // Only the leader knows whether its followers have the first trim.
+    let entries = site.audited_changes();
+    assert_audited(&entries, ["DeleteRecords", "start of orders-0", "2", "2"]);
+}
+
+#[test]
 fn each_way_in_demands_the_same_permission() {
     let site = Site::new(238);
     let node = site.start(1, "");
@@ -523,6 +539,7 @@ fn a_dry_run_changes_nothing_and_is_not_audited() {
     let node = site.start(1, "");
     site.as_admin("user create app --password-stdin");
     site.as_admin("acl allow app --read --topic orders");
+    site.as_admin("acl allow app --action describe --cluster");
     site.as_admin("quota set app --produce 1000 --consume 1000");
     let listings = || ["user list", "acl list", "quota list"].map(|line| site.as_admin(line));
     let before = listings();
@@ -559,6 +576,14 @@ fn a_dry_run_changes_nothing_and_is_not_audited() {
     ] {
         let done = site.run_as("admin", &format!("{invalid} --dry-run"), "");
         assert_ne!(done.code, 0, "{invalid}: {done:?}");
+    }
+    for denied in [
+        "acl allow app --write --topic orders",
+        "acl remove app",
+        "user create ghost",
+    ] {
+        let done = site.run_as("app", &format!("{denied} --dry-run"), "");
+        assert_eq!(done.code, 4, "{denied}: {done:?}");
     }
 
     assert_eq!(listings(), before);

@@ -192,6 +192,9 @@ impl Agent {
             ErrorCode::PolicyViolation => Err(Kind::Conflict.error(format_args!(
                 "Partition {partition} keeps its records: one of them still waits for its delivery."
             ))),
+            ErrorCode::RequestTimedOut => Err(unavailable(format_args!(
+                "Only some replicas of partition {partition} may have the trim. Repeat it."
+            ))),
             _ => check_error_code(result.error_code, None),
         }
     }

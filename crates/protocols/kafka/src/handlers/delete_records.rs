@@ -6,10 +6,11 @@
 //! replicas before the response is sent.
 //!
 //! Gap: the request's timeout is ignored. After a fixed wait for the followers, the partition gets
-//! KafkaStorageError, which clients retry.
+//! RequestTimedOut.
 
 use std::sync::Arc;
 
+use broker::OffsetError;
 use broker::admin::{AdminResult, DeleteRecords, ExecutionMode};
 use records::Offset;
 use wire::messages::delete_records::{
@@ -67,7 +68,12 @@ fn topic_result(
     let results: Vec<Result<Offset, ErrorCode>> = match outcome {
         Ok(results) => results
             .into_iter()
-            .map(|result| result.map_err(|error| error.error_code()))
+            .map(|result| {
+                result.map_err(|error| match error {
+                    OffsetError::Unavailable(_) => ErrorCode::RequestTimedOut,
+                    error => error.error_code(),
+                })
+            })
             .collect(),
         Err(error) => vec![Err(error.error_code()); trim.new_starts.len()],
     };

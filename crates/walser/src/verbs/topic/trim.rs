@@ -102,15 +102,16 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
             .warn("the trim can drop messages of");
     }
 
-    if count == 0 {
-        eprintln!("there is nothing to delete");
-    } else if confirm_change(
-        &args.consent,
-        &format!("delete {} for good?", describe_count(count)),
-    )? {
+    let question = format!("delete {} for good?", describe_count(count));
+    let is_confirmed = match count {
+        0 => !args.consent.dry_run,
+        _ => confirm_change(&args.consent, &question)?,
+    };
+    if is_confirmed {
         let mut deleted = 0;
         let mut failures = Vec::new();
-        for (topic_partition, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
+        // Also an empty range is sent, because followers may still lack an earlier trim.
+        for (topic_partition, range) in plan.iter().filter(|(_, range)| range.end.0 > 0) {
             match admin.delete_records(topic_partition, Some(range.end)).await {
                 Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
                 Err(error) => failures.push(explain_trim_error(error, setting("cleanup.policy"))),
@@ -121,7 +122,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
             eprintln!("deleted {}", describe_count(deleted));
         }
         Failure::combine(failures)?;
-    } else {
+    }
+    if count == 0 {
+        eprintln!("there is nothing to delete");
+    } else if !is_confirmed {
         eprintln!("nothing was changed: --dry-run");
     }
 
@@ -151,7 +155,11 @@ fn plan_rows(plan: &OffsetRanges) -> Rows {
 /// one of them only if the topic's `cleanup_policy` could not be read and checked before.
 fn explain_trim_error(error: ClientError, cleanup_policy: Option<&str>) -> Failure {
     let is_policy_violation = error.code() == Some(ErrorCode::PolicyViolation);
+    let is_outcome_unknown = error.is_retriable();
     let mut failure = Failure::from(error);
+    if is_outcome_unknown && let Some(message) = failure.messages.first_mut() {
+        message.push_str("; only some replicas may have the trim, so repeat it");
+    }
     if is_policy_violation && let Some(message) = failure.messages.first_mut() {
         message.push_str(
             "; one of the records still waits for its delivery, or the topic is a mirror",
