@@ -25,8 +25,8 @@ def give_sources(stage: Stage) -> None:
 
 
 def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
-    """The standby is promoted, the cluster follows it, and is promoted in turn. A queue cannot follow a mirror."""
-    standby, ways = stage.machines[len(stage.nodes)], [it for it in stage.ways if it.store == table.TOPIC]
+    """The standby is promoted, the cluster follows it, and is promoted in turn. Of the queues, only a stream follows a mirror."""
+    standby, ways = stage.machines[len(stage.nodes)], [it for it in stage.ways if it.store == table.TOPIC or it.name == "amqp-stream"]
     standby.start()
     standby.output("mirror", "create", "main", "--topics=*")
     aim_at(stage, node)
@@ -44,7 +44,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
     stage.whole()
     began = time.monotonic()
     stage.tell("work")
-    stage.go_on("beside read-only topics", [it for it in stage.ways if it.store != table.TOPIC])
+    stage.go_on("beside read-only topics", [it for it in stage.ways if it not in ways])
     time.sleep(2)
     for worker in stage.clients:
         if worker.way in ways and any(lane.acknowledged(began) for lane in worker.lanes):

@@ -66,7 +66,10 @@ impl Image {
                 topic.name
             ))
         };
-        if let Some(queue) = self.topology().queue_of(topic.id) {
+        // A stream queue removes nothing from its topic, and stores no progress.
+        if let Some(queue) = self.topology().queue_of(topic.id)
+            && !queue.arguments.is_stream()
+        {
             return reject(&format!(
                 "the queue {} reads it; delete that queue",
                 queue.declaration.name

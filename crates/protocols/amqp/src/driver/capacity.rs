@@ -16,7 +16,7 @@ use env::clock::{Deadline, timeout_at};
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::link::{self, Validity};
-use gateway::{Kind, Result, unavailable};
+use gateway::{Kind, Result, WriteFlow, unavailable};
 use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +108,34 @@ pub(crate) fn is_full(queue: &Queue, depth: &Depth) -> bool {
 }
 
 impl QueueManager {
+    /// Like [`QueueManager::reserve_capacity`], as a write of a client's `flow`. So it waits as
+    /// long as a disk is full, which can keep the leader from counting.
+    #[env::boxed]
+    pub(crate) async fn reserve_capacity_in_flow(
+        self: &Arc<QueueManager>,
+        flow: &WriteFlow,
+        queue: &Arc<Queue>,
+        sizes: Vec<i64>,
+    ) -> Result<CapacityReservation> {
+        let image = self.node().image();
+        let topic_name = image
+            .topic_by_id(queue.topic)
+            .map(|topic| topic.name.clone());
+        drop(image);
+
+        // The flow decides when to give up.
+        let reserving = async {
+            loop {
+                match self.reserve_capacity(queue, sizes.clone()).await {
+                    Err(error) if error.is(Kind::TimedOut) => {}
+                    outcome => return outcome,
+                }
+            }
+        };
+        flow.write((&topic_name.unwrap_or_default(), 0), |_| reserving)
+            .await
+    }
+
     /// Reserves capacity for messages with these body sizes in a queue that rejects messages at its
     /// length or byte limit. The leader of partition 0 decides, and the result says which messages
     /// fit.

@@ -353,7 +353,14 @@ impl PublishBatch {
                 let rejected = if ignores_queue_limits || !rejects_at_limit(&queue) {
                     Ok((Vec::new(), None))
                 } else {
-                    reject_overflow(queue_manager, &queue, records, &mut record_indexes).await
+                    reject_overflow(
+                        queue_manager,
+                        write_flow,
+                        &queue,
+                        records,
+                        &mut record_indexes,
+                    )
+                    .await
                 };
                 let (failures, rejected) = match rejected {
                     // The reserved capacity is released only after the append.
@@ -579,6 +586,7 @@ impl<'a> EncodedBatch<'a> {
 /// fit from `record_indexes`. Returns their indexes, and the reservation for the others.
 async fn reject_overflow(
     queue_manager: &Arc<QueueManager>,
+    write_flow: Option<&WriteFlow>,
     queue: &Arc<Queue>,
     records: &EncodedBatch<'_>,
     record_indexes: &mut Vec<i32>,
@@ -587,7 +595,14 @@ async fn reject_overflow(
         .iter()
         .map(|index| records.body_bytes(*index))
         .collect();
-    let reservation = queue_manager.reserve_capacity(queue, sizes).await?;
+    let reservation = match write_flow {
+        Some(flow) => {
+            queue_manager
+                .reserve_capacity_in_flow(flow, queue, sizes)
+                .await?
+        }
+        None => queue_manager.reserve_capacity(queue, sizes).await?,
+    };
     let mut fits = reservation.message_fits.iter();
     let rejected = record_indexes
         .extract_if(.., |_| fits.next() != Some(&true))

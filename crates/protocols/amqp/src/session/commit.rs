@@ -520,7 +520,10 @@ impl<'a> CommitPlan<'a> {
                         .map(|index| part.records.body_bytes(*index))
                 })
                 .collect();
-            let reservation = self.queue_manager.reserve_capacity(queue, sizes).await?;
+            let reservation = self
+                .queue_manager
+                .reserve_capacity_in_flow(self.write_flow, queue, sizes)
+                .await?;
             let rejected_count = reservation
                 .message_fits
                 .iter()
