@@ -28,7 +28,7 @@ def mount_new(image: Path, size: str, directory: Path, cleanup: ExitStack) -> No
     subprocess.run(["mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, size], check=True,
                    stdout=subprocess.DEVNULL)
     subprocess.run(["mount", "-o", "loop", image, directory], check=True)
-    cleanup.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
+    cleanup.callback(lambda: subprocess.run(["umount", "--lazy", directory], check=True))
 
 
 def device(name: str, cleanup: ExitStack) -> stalls.Disk:
