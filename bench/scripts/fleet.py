@@ -22,7 +22,7 @@ from clients.mqtt.lab import MOSQUITTO_PIN, mosquitto
 from harness import brokers, environments, install, publishing
 from harness.lab import Lab, expect, table, until
 
-environments.activate(install.python_tool("fleet", Path(__file__).with_name("growth") / "requirements.txt"))
+environments.activate(install.python_tool("growth", Path(__file__).with_name("growth") / "requirements.txt"))
 
 from growth import devices, logins, report
 from growth.devices import Fleet, Login

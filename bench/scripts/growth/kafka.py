@@ -11,6 +11,7 @@ from faults.crash import wire
 from growth.node import PARALLEL_REQUESTS, PATIENCE_SECONDS, Node
 
 METADATA, OFFSET_COMMIT, LIST_GROUPS, CREATE_TOPICS, DESCRIBE_ACLS, CREATE_ACLS, ALTER_QUOTAS, ALTER_SCRAM = 3, 8, 16, 19, 29, 30, 49, 51
+FETCH, INIT_PRODUCER_ID, LIST_TRANSACTIONS, ALTER_SHARE_GROUP_OFFSETS = 1, 22, 66, 91
 ENTRIES_PER_REQUEST = 500
 NULL_ARRAY, NULL_STRING = b"\xff" * 4, b"\xff" * 2
 
@@ -25,6 +26,12 @@ def ask(node: Node, api: int, version: int, bodies: Iterable[bytes]) -> None:
     with connect(node) as connection:
         for body in bodies:
             connection.ask(api, version, body)
+
+
+def ask_in_parallel(node: Node, api: int, version: int, bodies: list[bytes]) -> None:
+    """Sends the requests on several connections."""
+    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
+        list(pool.map(lambda first: ask(node, api, version, bodies[first::PARALLEL_REQUESTS]), range(PARALLEL_REQUESTS)))
 
 
 def array(entries: Iterable[bytes]) -> bytes:
@@ -51,8 +58,21 @@ def commit(node: Node, groups: Iterable[str], topic: str) -> None:
     """Each group commits offset 0 of the topic's first partition."""
     offsets = array([sized(topic, 2) + array([struct.pack(">iq", 0, 0) + NULL_STRING])])
     commits = [sized(group, 2) + struct.pack(">ihq", -1, 0, -1) + offsets for group in groups]
-    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
-        list(pool.map(lambda first: ask(node, OFFSET_COMMIT, 2, commits[first::PARALLEL_REQUESTS]), range(PARALLEL_REQUESTS)))
+    ask_in_parallel(node, OFFSET_COMMIT, 2, commits)
+
+
+def start_share_groups(node: Node, groups: Iterable[str], topic: str) -> None:
+    """Each share group starts at offset 0 of the topic's first partition."""
+    starts = b"\2" + _compact(topic.encode()) + b"\2" + struct.pack(">iq", 0, 0) + bytes(3)
+    ask_in_parallel(node, ALTER_SHARE_GROUP_OFFSETS, 0, [b"\0" + _compact(group.encode()) + starts for group in groups])
+
+
+def wait_for_record(connection: wire.Connection, topic: str, offset: int) -> None:
+    """Fetches from an offset of the first partition, which has to be its end or lie before that."""
+    partitions = array([sized(topic, 2) + array([struct.pack(">iqi", 0, offset, 1 << 20)])])
+    reply = connection.ask(FETCH, 4, struct.pack(">iiiib", -1, 30_000, 1, 1 << 20, 0) + partitions)
+    if b"record" not in reply:
+        raise RuntimeError(f"{topic} has no record at offset {offset}: {reply[:100]!r}")
 
 
 def allow_reading(node: Node, names: Iterable[str]) -> None:

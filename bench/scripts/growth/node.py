@@ -69,6 +69,8 @@ class Node:
         self.pid: int = self.lab.brokers.process.pid
         self.ports: dict[str, int] = {name: ports[0] for name, ports in self.lab.ports.items()} | {"kafka": self.lab.brokers.port}
         self.ports["remoting"] = self.ports["rocketmq.remoting"]
+        # The node that it mirrors, if any.
+        self.source: Node | None = None
         self._http = self._new_http()
         self._names = 0
         cleanup.callback(self._http.close)

@@ -11,14 +11,17 @@ from pathlib import Path
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 sys.path.append(str(Path(__file__).resolve().parents[3] / "compat"))
 
+from harness import brokers, environments, install, publishing
+
+environments.activate(install.python_tool("growth", Path(__file__).with_name("requirements.txt")))
+
 from growth import measuring, report
 from growth.measuring import Result
 from growth.node import clean_up_on_sigterm, raise_file_limit
 from growth.rows import Row, Scene
-from growth.scenes import access, amqp, apps, idle, logs, mqtt, nats
-from harness import brokers, publishing
+from growth.scenes import access, amqp, apps, coordinators, copies, idle, logs, mqtt, nats
 
-SCENES = [*logs.SCENES, *access.SCENES, *mqtt.SCENES, *amqp.SCENES, *nats.SCENES, *apps.SCENES, *idle.SCENES]
+SCENES = [scene for part in (logs, coordinators, copies, access, mqtt, amqp, nats, apps, idle) for scene in part.SCENES]
 
 
 def title(scene: Scene, row: Row) -> str:
