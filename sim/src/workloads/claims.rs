@@ -30,6 +30,10 @@ const UNACKED_EVERY: u64 = 10;
 /// The records that the active segment and the batch headers of the others may add.
 const SLACK_RECORDS: usize = 15;
 
+/// A record that only begins a new segment. A replica that has caught up at once has all records in
+/// its active segment, which is never freed.
+const FILLER: &str = "filler";
+
 /// Set once the topic has shrunk.
 static IS_RELEASED: AtomicBool = AtomicBool::new(false);
 
@@ -128,8 +132,8 @@ async fn consume_leaving_unacked(
             .find_map(|header| header.strip_prefix("ack:"))
             .context("a message has no id")?;
 
-        if is_released || !body.parse::<u64>()?.is_multiple_of(UNACKED_EVERY) {
-            tracker.record_received(body.as_bytes());
+        if body == FILLER || is_released || !body.parse::<u64>()?.is_multiple_of(UNACKED_EVERY) {
+            record_received(tracker, body.as_bytes());
             stream
                 .write_all(format!("ACK\nid:{id}\n\n\0").as_bytes())
                 .await?;
@@ -147,7 +151,7 @@ async fn consume_with_lag(cluster: &Cluster, tracker: &DeliveryTracker) -> ! {
         while let records @ [.., last] = &kafka::poll(&mut consumer).await[..] {
             records
                 .iter()
-                .for_each(|record| _ = tracker.record_received(kafka::record_value(record)));
+                .for_each(|record| record_received(tracker, kafka::record_value(record)));
             next_offset = Some(last.offset.next());
             if random::one_in(2) {
                 break;
@@ -156,6 +160,12 @@ async fn consume_with_lag(cluster: &Cluster, tracker: &DeliveryTracker) -> ! {
         if let Some(next_offset) = next_offset {
             retry("a commit", || commit(cluster, next_offset)).await;
         }
+    }
+}
+
+fn record_received(tracker: &DeliveryTracker, body: &[u8]) {
+    if body != FILLER.as_bytes() {
+        tracker.record_received(body);
     }
 }
 
@@ -191,5 +201,9 @@ async fn wait_until_shrunk(clients: &Clients, sent_count: usize) {
             "the topic {TOPIC} still has {} of {sent_count} messages",
             stored_offsets.len()
         ));
+        let producer = clients.new_producer().await;
+        let filler = NewRecord::new(TOPIC, FILLER.to_owned());
+        // After a failure, the next round sends another.
+        drop(kafka::send(&producer, filler).await.wait().await);
     }
 }
