@@ -70,6 +70,11 @@ pub(super) struct TransactionEntry {
 }
 
 impl TransactionEntry {
+    fn awaits_markers(&self, write_sequence: u64) -> bool {
+        self.write_sequence == write_sequence
+            && matches!(self.state.phase, TransactionPhase::Ending { .. })
+    }
+
     fn new(state: TransactionMetadata) -> Self {
         Self {
             state,
@@ -350,17 +355,21 @@ impl TransactionShard {
         self.apply_decision(context, &id, decision)
     }
 
+    /// Whether the transaction still waits for this write of its markers. Any other write must send
+    /// no more of them: in the old protocol, a marker would end the producer's next transaction.
+    #[must_use]
+    pub fn awaits_markers(&self, write: &MarkerWrite) -> bool {
+        let entry = self.entries.get(&write.transactional_id);
+        entry.is_some_and(|entry| entry.awaits_markers(write.sequence))
+    }
+
     /// Records the partitions that have their marker, and completes the transaction once all have.
     /// Ignores reports about earlier marker writes.
     fn on_markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
-        let Some(entry) = self.entries.get_mut(&report.transactional_id) else {
+        let entry = self.entries.get_mut(&report.transactional_id);
+        let Some(entry) = entry.filter(|entry| entry.awaits_markers(report.write_sequence)) else {
             return;
         };
-        if entry.write_sequence != report.write_sequence
-            || !matches!(entry.state.phase, TransactionPhase::Ending { .. })
-        {
-            return;
-        }
 
         for partition in &report.partitions {
             entry.partitions_without_marker.remove(partition);

@@ -7,7 +7,7 @@ use config::BrokerConfig;
 use coordinators::transactions::*;
 use coordinators::{RequestToken, partition_for};
 use parking_lot::Mutex;
-use records::{ProducerId, Timestamp};
+use records::{LeaderEpoch, ProducerId, Timestamp};
 use replicas::{Node, Replicas};
 use tokio::sync::{Notify, mpsc};
 
@@ -99,10 +99,17 @@ impl Transactions {
     }
 
     /// Tells the transaction coordinator that some partitions have their end marker, and wakes the
-    /// tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is still
-    /// loading, it misses this report, and has the markers written again.
-    pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
-        if let Some(shard) = self.coordinator.shard(shard) {
+    /// tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is
+    /// loading or has left `epoch`, it misses this report, and has the markers written again.
+    pub(super) fn report_markers_written(
+        &self,
+        shard: i32,
+        epoch: LeaderEpoch,
+        written: MarkersWritten,
+    ) {
+        // Each epoch numbers its writes anew.
+        let current_shard = self.coordinator.shard(shard);
+        if let Some(shard) = current_shard.filter(|shard| shard.epoch() == epoch) {
             self.coordinator
                 .update_machine(&shard, |machine, now, wall_time| {
                     let request = TransactionRequest::MarkersWritten(written);

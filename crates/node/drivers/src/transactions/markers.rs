@@ -173,7 +173,7 @@ impl Transactions {
     /// coordinator's state machine. It first waits until the decision is committed in `shard`, the
     /// partition of `__transaction_state`.
     ///
-    /// Retries until all markers are written, or this broker no longer leads that partition.
+    /// Retries until all markers are written, or another write has taken over.
     async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<MarkerWrite>) {
         let DueTask {
             shard,
@@ -204,7 +204,7 @@ impl Transactions {
 
         let mut pending = std::mem::take(&mut marker_write.partitions);
         let mut failures = 0;
-        while self.is_coordinator(shard, epoch) {
+        while self.awaits_markers(shard, epoch, &marker_write) {
             let mut written = Vec::new();
             let mut to_end = Vec::new();
             let mut to_abort = Vec::new();
@@ -231,6 +231,9 @@ impl Transactions {
                     to_abort,
                 ),
             ] {
+                if !self.awaits_markers(shard, epoch, &marker_write) {
+                    return;
+                }
                 let (done, failed) = self.send_markers(marker, partitions_to_mark).await;
                 written.extend(done);
                 pending.extend(failed);
@@ -242,7 +245,7 @@ impl Transactions {
                     write_sequence: marker_write.sequence,
                     partitions: written,
                 };
-                self.report_markers_written(shard, report);
+                self.report_markers_written(shard, epoch, report);
             }
 
             if pending.is_empty() {
@@ -259,10 +262,15 @@ impl Transactions {
         }
     }
 
-    /// Whether this broker still coordinates a shard in the same epoch.
-    fn is_coordinator(&self, shard: i32, epoch: LeaderEpoch) -> bool {
-        let shard = self.coordinator.shard(shard);
-        shard.is_some_and(|shard| shard.epoch() == epoch)
+    /// Whether this broker still coordinates a shard in the same epoch, and its transaction waits
+    /// for this write.
+    fn awaits_markers(&self, shard: i32, epoch: LeaderEpoch, write: &MarkerWrite) -> bool {
+        let mut is_awaited = false;
+        let current_shard = self.coordinator.shard(shard);
+        if let Some(shard) = current_shard.filter(|shard| shard.epoch() == epoch) {
+            shard.with_machine(|machine| is_awaited = machine.shard.awaits_markers(write));
+        }
+        is_awaited
     }
 
     /// Asks the leader of each partition to write a transaction's end marker, all at the same time.

@@ -337,14 +337,17 @@ fn a_transaction_is_complete_when_every_partition_has_its_marker() {
         [partition(0), partition(2)]
     );
 
+    assert!(driver.shard.awaits_markers(&first));
     driver.report(&first, vec![partition(0), partition(2)]);
     assert_eq!(driver.state(), "CompleteCommit");
+    assert!(!driver.shard.awaits_markers(&first));
     // Late reports do not count for the next transaction, which has the same producer.
     driver.add(it, &[0], 0).unwrap();
     driver.report(&first, vec![partition(0)]);
     assert_eq!(driver.state(), "Ongoing");
 
     driver.end(it, false, 0).unwrap();
+    assert!(!driver.shard.awaits_markers(&first));
     driver.report(&first, vec![partition(0)]);
     assert_eq!(driver.state(), "PrepareAbort");
 
