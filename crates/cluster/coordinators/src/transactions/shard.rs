@@ -144,6 +144,14 @@ impl TransactionShard {
         }
     }
 
+    /// Makes the sequences of this shard's marker writes begin after `sequence`. Two loads of one
+    /// partition must not share any, because a write of the first can outlive it.
+    #[must_use]
+    pub fn with_write_sequences_after(mut self, sequence: u64) -> Self {
+        self.last_write_sequence = sequence;
+        self
+    }
+
     /// Handles a request to the transaction coordinator. The reply is in the returned effects.
     ///
     /// `now` is monotonic. `wall_time` is the time of day, for records.

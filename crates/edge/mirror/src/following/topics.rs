@@ -69,9 +69,11 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
     problems
 }
 
+/// Whether a stream queue owns this topic, which follows no mirror.
 fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
     let queue = image
         .topic(topic)
+        .filter(|topic| !topic.is_read_only())
         .and_then(|topic| image.topology().queue_of(topic.id));
     queue.is_some_and(|queue| queue.owns_topic && queue.arguments.is_stream())
 }

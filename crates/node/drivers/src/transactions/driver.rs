@@ -1,13 +1,14 @@
 //! The coordinator of transactions on this node, and how its state machine is driven.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use config::BrokerConfig;
 use coordinators::transactions::*;
 use coordinators::{RequestToken, partition_for};
 use parking_lot::Mutex;
-use records::{LeaderEpoch, ProducerId, Timestamp};
+use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
 use tokio::sync::{Notify, mpsc};
 
@@ -100,16 +101,9 @@ impl Transactions {
 
     /// Tells the transaction coordinator that some partitions have their end marker, and wakes the
     /// tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is
-    /// loading or has left `epoch`, it misses this report, and has the markers written again.
-    pub(super) fn report_markers_written(
-        &self,
-        shard: i32,
-        epoch: LeaderEpoch,
-        written: MarkersWritten,
-    ) {
-        // Each epoch numbers its writes anew.
-        let current_shard = self.coordinator.shard(shard);
-        if let Some(shard) = current_shard.filter(|shard| shard.epoch() == epoch) {
+    /// loading or has been loaded again, it misses this report, and has the markers written again.
+    pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
+        if let Some(shard) = self.coordinator.shard(shard) {
             self.coordinator
                 .update_machine(&shard, |machine, now, wall_time| {
                     let request = TransactionRequest::MarkersWritten(written);
@@ -193,9 +187,12 @@ impl Machine for TransactionMachine {
     type Task = MarkerWrite;
 
     fn create(config: Self::Config) -> TransactionMachine {
+        // Each load in this process gets 2^40 sequences of its own.
+        static LOAD_COUNT: AtomicU64 = AtomicU64::new(0);
+        let sequence = LOAD_COUNT.fetch_add(1, Ordering::Relaxed) << 40;
         let (config, replicas) = config;
         TransactionMachine {
-            shard: TransactionShard::new(config),
+            shard: TransactionShard::new(config).with_write_sequences_after(sequence),
             replicas,
         }
     }

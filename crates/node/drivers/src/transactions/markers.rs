@@ -245,7 +245,7 @@ impl Transactions {
                     write_sequence: marker_write.sequence,
                     partitions: written,
                 };
-                self.report_markers_written(shard, epoch, report);
+                self.report_markers_written(shard, report);
             }
 
             if pending.is_empty() {

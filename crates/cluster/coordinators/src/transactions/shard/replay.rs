@@ -110,6 +110,11 @@ impl TransactionShard {
         for (id, entry) in &mut self.entries {
             if self.has_lost_records {
                 entry.state = entry.state.fence_all(context.wall_time);
+            }
+            // Markers wait for this record. Once it is committed, no later coordinator can load the
+            // transaction as complete while a marker of this one is still under way.
+            if self.has_lost_records || matches!(entry.state.phase, TransactionPhase::Ending { .. })
+            {
                 context.effects.records.push(state_record(id, &entry.state));
             }
 

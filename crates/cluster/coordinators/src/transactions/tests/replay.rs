@@ -57,6 +57,7 @@ fn markers_are_ordered_again_until_all_are_written() {
         effects.awaits_earlier_appends,
         "the record may not be committed"
     );
+    assert_eq!(effects.records.len(), 1, "the decision is stored again");
     assert!(
         shard.tick(Duration::from_secs(3), START).is_empty(),
         "only once"
@@ -135,4 +136,20 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
         assert_eq!(marker.map(|_| driver.mark()), marker);
         assert_eq!(driver.init(None), Ok(producer(2, 0)), "{steps}");
     }
+}
+
+#[test]
+fn a_reloaded_shard_does_not_await_the_write_of_its_predecessor() {
+    let mut driver = Driver::default();
+    let it = driver.init(None).unwrap();
+    driver.add(it, &[0], 0).unwrap();
+    driver.end(it, true, 0).unwrap();
+    let earlier = driver.endings.remove(0);
+
+    let config = TransactionConfig::default();
+    let mut shard =
+        super::load(&config, &driver.log, Duration::ZERO).with_write_sequences_after(100);
+    let effects = shard.tick(Duration::ZERO, START);
+    assert!(shard.awaits_markers(&effects.marker_writes[0]));
+    assert!(!shard.awaits_markers(&earlier));
 }
