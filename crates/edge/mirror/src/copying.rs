@@ -1,8 +1,9 @@
 //! Copies the records of the partitions that this node leads.
 //!
 //! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it,
-//! and a [`fetch`] task fetches from one node of the source for all its ready workers. So a worker
-//! needs no lock, and a slow node of the source holds up only its own partitions.
+//! and a [`fetch`] task fetches for all ready workers of one [`FetchGroup`]. So a worker needs no
+//! lock, and a slow node of the source holds up only its own partitions. The workers of quiet
+//! partitions stay in their task during its long poll, so the loop does not visit them.
 
 mod compare;
 mod deletions;
@@ -20,9 +21,10 @@ use env::JoinSet;
 use env::clock::sleep;
 use metadata::mirrors::{Mirror, MirrorStage};
 
-use self::source_clients::SourceClients;
+use self::source_clients::{FetchConnections, SourceClients};
 use self::worker::{NextAction, PartitionKey, PartitionWorker};
-use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE, STEPS_AT_ONCE};
+use crate::fetch_group::FetchGroup;
+use crate::limits::{ASKED_AT_ONCE, KEEPALIVE_INTERVAL, RETRY_PAUSE, STEPS_AT_ONCE};
 use crate::mirrors::MirrorService;
 use crate::source::Source;
 
@@ -37,8 +39,9 @@ enum TaskResult {
     Connected(Box<Result<Source, String>>),
     Prepared(Box<PartitionWorker>),
     StepsSubmitted(Vec<PartitionWorker>),
-    /// The node of the source, its workers, and the number of bytes that it has sent.
-    Fetched(i32, Vec<PartitionWorker>, u64),
+    /// The group, its workers, and the number of bytes that the source has sent.
+    Fetched(FetchGroup, Vec<PartitionWorker>, u64),
+    KeepaliveSent,
 }
 
 /// The state of the task that copies one mirror on this node.
@@ -50,8 +53,11 @@ struct CopyScheduler {
     next_connect_at: Duration,
     idle_workers: HashMap<PartitionKey, PartitionWorker>,
     busy_partitions: HashSet<PartitionKey>,
-    /// The nodes of the source that have a fetch in flight.
-    nodes_with_fetch: HashSet<i32>,
+    /// The groups that have a fetch in flight.
+    groups_with_fetch: HashSet<FetchGroup>,
+    /// The monotonic time from which a group's fetch comes with a keepalive for the other
+    /// connection to its node.
+    next_keepalive_at: HashMap<FetchGroup, Duration>,
     preparing_count: usize,
     is_submitting_steps: bool,
     tasks: JoinSet<TaskResult>,
@@ -74,7 +80,8 @@ pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
         next_connect_at: Default::default(),
         idle_workers: Default::default(),
         busy_partitions: Default::default(),
-        nodes_with_fetch: Default::default(),
+        groups_with_fetch: Default::default(),
+        next_keepalive_at: Default::default(),
         preparing_count: 0,
         is_submitting_steps: false,
         tasks,
@@ -161,18 +168,18 @@ impl CopyScheduler {
         let mut pause = IDLE_POLL_INTERVAL;
         let mut steps = Vec::new();
         let mut to_prepare = Vec::new();
-        let mut fetches = BTreeMap::<i32, Vec<PartitionKey>>::new();
+        let mut fetches = BTreeMap::<FetchGroup, Vec<PartitionKey>>::new();
         let mut needs_connection = false;
         for (key, worker) in &mut self.idle_workers {
             worker.refresh(image);
             match worker.next_action(mirror.stage, now) {
                 NextAction::Wait => {}
                 NextAction::AwaitFollowers => pause = FOLLOWER_POLL_INTERVAL,
-                NextAction::Fetch(node) if self.nodes_with_fetch.contains(&node) => {}
+                NextAction::Fetch(group) if self.groups_with_fetch.contains(&group) => {}
                 NextAction::Fetch(_) if now < self.throttled_until => {
                     pause = pause.min(self.throttled_until - now);
                 }
-                NextAction::Fetch(node) => fetches.entry(node).or_default().push(*key),
+                NextAction::Fetch(group) => fetches.entry(group).or_default().push(*key),
                 NextAction::VerifyAgainstSource | NextAction::CheckDeletions
                     if self.source_clients.is_none() =>
                 {
@@ -239,17 +246,43 @@ impl CopyScheduler {
             });
         }
 
-        for (node, keys) in fetches {
+        for (group, keys) in fetches {
             let workers = Vec::from_iter(keys.into_iter().filter_map(|key| self.take_worker(key)));
+            if let Some(cursor) = workers.first().and_then(|worker| worker.cursor.as_ref()) {
+                self.keep_other_connection_alive(group, &cursor.connections, now);
+            }
+
             let rate = mirror.choice.rate;
             let name = self.name.clone();
-            self.nodes_with_fetch.insert(node);
+            self.groups_with_fetch.insert(group);
             self.tasks.spawn(async move {
-                let (workers, bytes) = fetch::fetch_and_append(&name, node, workers, rate).await;
-                TaskResult::Fetched(node, workers, bytes)
+                let (workers, bytes) = fetch::fetch_and_append(&name, group, workers, rate).await;
+                TaskResult::Fetched(group, workers, bytes)
             });
         }
         pause
+    }
+
+    /// Sends a keepalive on the connection that `group` does not use, if one is due. The other
+    /// group of that node may have no partitions for hours.
+    fn keep_other_connection_alive(
+        &mut self,
+        group: FetchGroup,
+        connections: &FetchConnections,
+        now: Duration,
+    ) {
+        let next_at = now + KEEPALIVE_INTERVAL;
+        let due_at = self.next_keepalive_at.entry(group).or_insert(next_at);
+        if now < *due_at {
+            return;
+        }
+        *due_at = next_at;
+
+        let connection = connections.other_than(group.traffic).clone();
+        self.tasks.spawn(async move {
+            source_clients::send_keepalive(&connection).await;
+            TaskResult::KeepaliveSent
+        });
     }
 
     /// Takes an idle worker for a task, and marks its partition as busy until `handle_task_result`.
@@ -265,10 +298,7 @@ impl CopyScheduler {
             TaskResult::Connected(connected) => {
                 match *connected {
                     Ok(source) => {
-                        self.source_clients = Some(Arc::new(SourceClients {
-                            fetch_client: source.cluster.with_separate_connections(),
-                            source,
-                        }));
+                        self.source_clients = Some(Arc::new(SourceClients::new(source)));
                     }
                     Err(problem) => {
                         self.next_connect_at = self.now() + RETRY_PAUSE;
@@ -280,6 +310,7 @@ impl CopyScheduler {
                 }
                 Vec::new()
             }
+            TaskResult::KeepaliveSent => Vec::new(),
             TaskResult::StepsSubmitted(workers) => {
                 self.is_submitting_steps = false;
                 workers
@@ -288,8 +319,8 @@ impl CopyScheduler {
                 self.preparing_count -= 1;
                 vec![*worker]
             }
-            TaskResult::Fetched(node, workers, bytes) => {
-                self.nodes_with_fetch.remove(&node);
+            TaskResult::Fetched(group, workers, bytes) => {
+                self.groups_with_fetch.remove(&group);
                 // Delay the next fetches by the time that these bytes take at the mirror's rate
                 // limit.
                 if let Some(rate) = mirror.choice.rate {

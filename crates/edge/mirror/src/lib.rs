@@ -12,6 +12,7 @@ mod copy_flags;
 mod copy_sources;
 mod copying;
 mod driver;
+mod fetch_group;
 mod following;
 mod limits;
 mod mirrors;

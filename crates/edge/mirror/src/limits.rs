@@ -14,6 +14,10 @@ pub(crate) const FETCH_BYTES_MAX: i32 = 16 << 20;
 pub(crate) const FETCH_BYTES_MIN: i32 = 64 << 10;
 /// How long the source waits for records. A partition that is new to a fetch waits as long.
 pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(300);
+/// A partition without records for so long joins the fetch of the quiet ones. Each move can cost a `FETCH_WAIT`, so it is rare.
+pub(crate) const QUIET_AFTER: Duration = Duration::from_secs(10);
+/// A connection without fetches gets a request so often. Firewalls silently drop idle ones after a few minutes.
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Partitions, topics or groups about which the source is asked at the same time.
 pub(crate) const ASKED_AT_ONCE: usize = 32;
 /// Steps of partitions in one operation on the metadata.

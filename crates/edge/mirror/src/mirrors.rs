@@ -11,6 +11,7 @@ use metadata::mirrors::{MirrorChange, MirrorOperation, MirrorStep};
 use metadata::{Operation, PartitionAtEpoch};
 use parking_lot::Mutex;
 
+use crate::fetch_group::FetchGroup;
 use crate::limits::SILENCE_MS;
 use crate::node_keys::NodeKeys;
 use crate::progress::Progress;
@@ -35,13 +36,13 @@ pub(crate) struct Problems {
     pub(crate) since_ms: Option<i64>,
 }
 
-/// A mirror, and a node of its source.
-type SourceNode = (String, i32);
+/// A mirror, and one of its fetch groups.
+type FetchKey = (String, FetchGroup);
 
 /// Records that a fetch waits for its response, until it is dropped.
 pub(crate) struct PendingFetch<'a> {
     mirrors: &'a MirrorService,
-    key: SourceNode,
+    key: FetchKey,
 }
 
 impl Drop for PendingFetch<'_> {
@@ -59,7 +60,7 @@ pub(crate) struct MirrorService {
     /// The progress of the partitions that this node leads. The lock is held only for look-ups.
     pub(crate) progress: Mutex<HashMap<(TopicId, i32), Progress>>,
     /// When each fetch was sent that has no response yet.
-    fetch_sent_ms: Mutex<HashMap<SourceNode, i64>>,
+    fetch_sent_ms: Mutex<HashMap<FetchKey, i64>>,
     /// By mirror and part.
     pub(crate) problems: Mutex<BTreeMap<(String, SyncTask), Problems>>,
     /// The newest response of each node about its keys.
@@ -93,8 +94,8 @@ impl MirrorService {
         .await
     }
 
-    pub(crate) fn begin_fetch(&self, name: &str, source_node: i32) -> PendingFetch<'_> {
-        let key = (name.to_owned(), source_node);
+    pub(crate) fn begin_fetch(&self, name: &str, group: FetchGroup) -> PendingFetch<'_> {
+        let key = (name.to_owned(), group);
         self.fetch_sent_ms
             .lock()
             .insert(key.clone(), self.internal_client.now_ms());
@@ -118,8 +119,8 @@ impl MirrorService {
             .unwrap_or_default();
 
         let key = progress
-            .source_node
-            .map(|node| (mirror_name.to_owned(), node));
+            .fetch_group
+            .map(|group| (mirror_name.to_owned(), group));
         let sent_ms = key.and_then(|key| self.fetch_sent_ms.lock().get(&key).copied());
         if let Some(sent_ms) = sent_ms.into_iter().chain(progress.checking_since_ms).min()
             && let silent_ms @ SILENCE_MS.. = self.internal_client.now_ms() - sent_ms

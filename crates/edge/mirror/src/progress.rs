@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::fetch_group::FetchGroup;
+
 /// What the leader has learned of the source. It travels between nodes by position.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
@@ -20,9 +22,9 @@ pub(crate) struct Progress {
     pub(crate) problem: Option<String>,
     /// Since when all attempts have failed.
     pub(crate) failing_since_ms: Option<i64>,
-    /// The node of the source that it fetches from. Other nodes do not get this.
+    /// The group in which it fetches. Other nodes do not get this.
     #[serde(skip)]
-    pub(crate) source_node: Option<i32>,
+    pub(crate) fetch_group: Option<FetchGroup>,
     /// Since when the check for deletions waits for the source. Other nodes do not get this either.
     #[serde(skip)]
     pub(crate) checking_since_ms: Option<i64>,

@@ -14,6 +14,7 @@ use wire::ErrorCode;
 
 use super::source_clients::{self, SourceClients, describe_source_error};
 use super::worker::{FetchCursor, PartitionWorker};
+use crate::fetch_group::Traffic;
 use crate::planted::is_disabled_for_test;
 
 /// Why a partition cannot fetch from its source yet.
@@ -156,9 +157,9 @@ pub(super) async fn verify_against_source(
         return Err(FetchBlocker::NeedsStep(MirrorStep::ExceedEpoch(epoch.0)));
     }
 
-    // Connect before the comparison, so that a restart of the source after the comparison ends this
-    // connection.
-    let connection = clients.fetch_client.connect_to_node(node).await?;
+    // Connect before the comparison, so that a restart of the source after the comparison ends
+    // these connections.
+    let connections = clients.connect_for_fetches(node).await?;
     let removed_max_timestamp = max_timestamp_of_removed(worker, end)
         .filter(|_| last_batch.is_none() && end.0 > state.start);
     // Fetch the last copied offset if there is something to compare it with.
@@ -286,7 +287,8 @@ pub(super) async fn verify_against_source(
             }
             Ok(FetchCursor {
                 source_node: node,
-                connection,
+                connections,
+                traffic: Traffic::classify(worker.last_append_at, worker.now()),
                 source_epoch: epoch,
                 fetch_offset: next_offset,
                 log_end: end,

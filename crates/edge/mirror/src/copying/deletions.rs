@@ -49,7 +49,7 @@ pub(super) async fn prepare_append_after_gap(
     } else {
         None
     };
-    let Some(connection) = cursor.map(|cursor| cursor.connection.clone()) else {
+    let Some(connection) = cursor.map(|cursor| cursor.connection().clone()) else {
         return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
     };
 

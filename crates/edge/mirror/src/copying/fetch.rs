@@ -16,6 +16,7 @@ use super::deletions;
 use super::source_clients::{self, describe_source_error};
 use super::worker::{PartitionWorker, SourceBounds};
 use crate::copy_sources;
+use crate::fetch_group::{FetchGroup, Traffic};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT, TRIM_DELAY};
 use crate::planted::is_disabled_for_test;
 
@@ -69,14 +70,14 @@ impl NewBatches {
     }
 }
 
-/// Sends one fetch to `node` of the source cluster for the partitions of all `workers`, and appends
-/// the batches to the local logs. Returns the workers and the number of bytes received.
+/// Sends one fetch to the source cluster for the partitions of all `workers` of a `group`, and
+/// appends the batches to the local logs. Returns the workers and the number of bytes received.
 ///
 /// With a `rate` limit in bytes per second, the fetch asks for a quarter of it.
 #[env::boxed]
 pub(super) async fn fetch_and_append(
     mirror_name: &str,
-    node: i32,
+    group: FetchGroup,
     mut workers: Vec<PartitionWorker>,
     rate: Option<u64>,
 ) -> (Vec<PartitionWorker>, u64) {
@@ -86,7 +87,7 @@ pub(super) async fn fetch_and_append(
     let Some((mirrors, connection)) = workers.first().and_then(|first| {
         Some((
             first.mirrors.clone(),
-            first.cursor.as_ref()?.connection.clone(),
+            first.cursor.as_ref()?.connection().clone(),
         ))
     }) else {
         return (workers, 0);
@@ -104,7 +105,7 @@ pub(super) async fn fetch_and_append(
     }));
 
     let sent_ms = mirrors.internal_client.now_ms();
-    let pending = mirrors.begin_fetch(mirror_name, node);
+    let pending = mirrors.begin_fetch(mirror_name, group);
     let fetched = source_clients::send_fetch(&connection, &positions, max_bytes, FETCH_WAIT).await;
     drop(pending);
     let (responses, mut pause) = match fetched {
@@ -152,6 +153,11 @@ pub(super) async fn fetch_and_append(
         match handle_partition_response(worker, response, sent_ms).await {
             Ok(extra_pause) => pause += extra_pause,
             Err(problem) => worker.fail(problem),
+        }
+
+        let traffic = Traffic::classify(worker.last_append_at, worker.now());
+        if let Some(cursor) = &mut worker.cursor {
+            cursor.traffic = traffic;
         }
     }
     if !pause.is_zero() {
@@ -361,7 +367,7 @@ async fn append_batches(
     let now = worker.now();
     worker.partition.count_produced(&info);
     worker.source_idle_since = None;
-    worker.last_append_at = now;
+    worker.last_append_at = Some(now);
     worker.progress.last_batch_ms = new_batches
         .last
         .map(|header| header.max_timestamp.0)

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use client::{Cluster, Connection};
+use client::{ClientError, Cluster, Connection};
 use records::{LeaderEpoch, Offset};
 use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 
 use super::worker::PartitionWorker;
+use crate::fetch_group::Traffic;
 use crate::source::{FETCH_WITH_EPOCH, Source, fetch_isolation_level};
 
 /// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic
@@ -19,7 +20,64 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The client of the source, and separate connections for fetches, because those are long polls.
 pub(super) struct SourceClients {
     pub(super) source: Source,
-    pub(super) fetch_client: Cluster,
+    active_fetches: Cluster,
+    quiet_fetches: Cluster,
+}
+
+impl SourceClients {
+    pub(super) fn new(source: Source) -> SourceClients {
+        SourceClients {
+            active_fetches: source.cluster.with_separate_connections(),
+            quiet_fetches: source.cluster.with_separate_connections(),
+            source,
+        }
+    }
+
+    /// Returns the connections for fetches from a node of the source, and opens missing ones.
+    #[env::boxed]
+    pub(super) async fn connect_for_fetches(
+        &self,
+        node: i32,
+    ) -> Result<FetchConnections, ClientError> {
+        let active = self.active_fetches.connect_to_node(node).await?;
+        let quiet = self.quiet_fetches.connect_to_node(node).await?;
+        Ok(FetchConnections { active, quiet })
+    }
+}
+
+/// The connections for fetches from one node of the source. A node responds in the order of the
+/// requests, so on a single connection the quiet partitions' long poll would delay the active ones.
+pub(super) struct FetchConnections {
+    active: Connection,
+    quiet: Connection,
+}
+
+impl FetchConnections {
+    pub(super) fn for_traffic(&self, traffic: Traffic) -> &Connection {
+        match traffic {
+            Traffic::Active => &self.active,
+            Traffic::Quiet => &self.quiet,
+        }
+    }
+
+    /// The connection that fetches with this `traffic` do not use.
+    pub(super) fn other_than(&self, traffic: Traffic) -> &Connection {
+        match traffic {
+            Traffic::Active => &self.quiet,
+            Traffic::Quiet => &self.active,
+        }
+    }
+
+    pub(super) fn is_any_lost(&self) -> bool {
+        self.active.is_lost() || self.quiet.is_lost()
+    }
+}
+
+/// Sends a fetch without partitions, so that neither the source nor a firewall drops the connection
+/// as idle.
+pub(super) async fn send_keepalive(connection: &Connection) {
+    // A broken connection counts as lost afterwards, which its workers notice.
+    let _ = send_fetch(connection, &[], 1, Duration::ZERO).await;
 }
 
 /// One partition in a fetch: the epoch of its leader at the source, and the offset.

@@ -10,7 +10,9 @@ use metadata::mirrors::{MirrorPhase, MirrorStage, MirrorStep, MirroredPartition,
 use records::{LeaderEpoch, Offset};
 
 use super::deletions::state::DeletionCheck;
+use super::source_clients::FetchConnections;
 use crate::copy_flags::CopyFlags;
+use crate::fetch_group::{FetchGroup, Traffic};
 use crate::limits::{CLOCK_SKEW_MS_MAX, DOUBT, RETRY_PAUSE, STILL};
 use crate::mirrors::MirrorService;
 use crate::progress::Progress;
@@ -22,11 +24,13 @@ const CHECKPOINT_INTERVAL_MS: std::ops::RangeInclusive<i64> = 2_000..=3_600_000;
 
 pub(super) type PartitionKey = (TopicId, i32);
 
-/// The leader at the source, on the connection and in the epoch in which the logs were compared. If
-/// either ends, they are compared again.
+/// The leader at the source, on the connections and in the epoch in which the logs were compared.
+/// If any of these ends, they are compared again.
 pub(super) struct FetchCursor {
     pub(super) source_node: i32,
-    pub(super) connection: Connection,
+    pub(super) connections: FetchConnections,
+    /// Selects the fetch group and its connection. It changes only between two fetches.
+    pub(super) traffic: Traffic,
     pub(super) source_epoch: LeaderEpoch,
     /// The offset to ask for. It lies after the log's end if a gap is accepted.
     pub(super) fetch_offset: Offset,
@@ -34,6 +38,19 @@ pub(super) struct FetchCursor {
     pub(super) log_end: Offset,
     /// The log end before the last append. The followers must reach it before the next append.
     pub(super) required_high_watermark: Offset,
+}
+
+impl FetchCursor {
+    pub(super) fn connection(&self) -> &Connection {
+        self.connections.for_traffic(self.traffic)
+    }
+
+    fn fetch_group(&self) -> FetchGroup {
+        FetchGroup {
+            source_node: self.source_node,
+            traffic: self.traffic,
+        }
+    }
 }
 
 /// The bounds of the source's log at one time.
@@ -53,8 +70,8 @@ pub(super) enum NextAction {
     VerifyAgainstSource,
     /// The next step of the check that the copy lacks no deletion.
     CheckDeletions,
-    /// A fetch from this node of the source.
-    Fetch(i32),
+    /// A fetch together with the other partitions of this group.
+    Fetch(FetchGroup),
     /// A change of the partition's mirror state, which goes to the controller.
     SubmitStep(MirrorStep),
     /// The end of a promotion.
@@ -88,7 +105,7 @@ pub(super) struct PartitionWorker {
     /// Why the partition has to stop.
     stop_reason: Option<String>,
     /// When the worker last got records. Those that have waited longest come first in a fetch.
-    pub(super) last_append_at: Duration,
+    pub(super) last_append_at: Option<Duration>,
     /// Where the source of a topic for repartitioning began, and the monotonic time from which the
     /// copy may begin there too.
     pub(super) pending_trim: Option<(Offset, Duration)>,
@@ -125,7 +142,7 @@ impl PartitionWorker {
             checkpointed_empty_end: None,
             pending_step: None,
             stop_reason: Default::default(),
-            last_append_at: Default::default(),
+            last_append_at: None,
             pending_trim: None,
             source_start: Offset::ZERO,
             deletion_check: DeletionCheck::default(),
@@ -160,11 +177,11 @@ impl PartitionWorker {
         let is_verified = self
             .cursor
             .as_ref()
-            .is_some_and(|cursor| !cursor.connection.is_lost());
-        let source_node = self.cursor.as_ref().map(|cursor| cursor.source_node);
+            .is_some_and(|cursor| !cursor.connections.is_any_lost());
+        let fetch_group = self.cursor.as_ref().map(FetchCursor::fetch_group);
         let progress = Progress {
             is_verified,
-            source_node,
+            fetch_group,
             ..self.progress.clone()
         };
         self.mirrors.progress.lock().insert(self.key(), progress);
@@ -401,7 +418,7 @@ impl PartitionWorker {
         let Some(cursor) = self
             .cursor
             .as_ref()
-            .filter(|cursor| !cursor.connection.is_lost())
+            .filter(|cursor| !cursor.connections.is_any_lost())
         else {
             return NextAction::VerifyAgainstSource;
         };
@@ -461,7 +478,7 @@ impl PartitionWorker {
             {
                 NextAction::CheckDeletions
             }
-            _ if flags.needs_deletion_check => NextAction::Fetch(cursor.source_node),
+            _ if flags.needs_deletion_check => NextAction::Fetch(cursor.fetch_group()),
             _ if is_emptied && state.phase == MirrorPhase::Copying => {
                 self.checkpointed_empty_end = Some(high_watermark);
                 NextAction::SubmitStep(MirrorStep::Synced(synced_ms))
@@ -481,7 +498,7 @@ impl PartitionWorker {
                     cursor.source_epoch.0,
                 ))
             }
-            _ => NextAction::Fetch(cursor.source_node),
+            _ => NextAction::Fetch(cursor.fetch_group()),
         }
     }
 }
