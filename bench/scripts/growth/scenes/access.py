@@ -50,7 +50,7 @@ SCENES = [
         one("Kafka", "one more quota", lambda node: kafka.set_quotas(node, [node.new_name()])),
     ]),
     Scene("connections", 1000, builds("MQTT", "connect", "connection", lambda node, size: mqtt.hold_clients(node, [b""] * size, devices.CONNACK)), [
-        all_pages("connections", LINEAR), page("connections", "connections?limit=50", ratio_max=LINEAR), overview(), get("/metrics", LINEAR),
+        all_pages("connections"), page("connections", "connections?limit=50", ratio_max=LINEAR), overview(), get("/metrics", LINEAR),
         command_listing("connection list --max 100000"),
     ], mqtt.publish_unmatched),
 ]

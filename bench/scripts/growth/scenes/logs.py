@@ -102,7 +102,7 @@ SCENES = [
     Scene("consumer groups", 500, builds("Kafka", "OffsetCommit", "group",
                                          lambda node, size: kafka.commit(node, (f"group-{it}" for it in range(size)), TOPIC)), [
         each("Kafka", "ListGroups", lambda node: kafka.ask(node, kafka.LIST_GROUPS, 0, [b""])), PRODUCE,
-        get("groups/group-0"), all_pages("groups"), all_pages("backlogs", LINEAR), listing("/metrics"),
+        get("groups/group-0"), all_pages("groups"), all_pages("backlogs"), listing("/metrics"),
         overview(), page("groups", "groups?sort=-lag&limit=50", ratio_max=LINEAR),
         command_listing("group list"), command_listing("group lag"), command_listing("backlog --max 100000"), command("group describe group-0"),
     ], prepare_groups),

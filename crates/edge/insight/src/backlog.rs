@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use broker::access::{Action, Resource};
 use env::clock::Deadline;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::dead_letter_counts::{DEAD_LETTER_READ_TIMEOUT, DeadLetterCounts};
 use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes, page_range};
 use crate::protocol::{Backlog, ReaderBacklog};
+use crate::rankings::read_page;
 
 const BACKLOG_KINDS: [&str; 8] = [
     "group",
@@ -26,7 +28,7 @@ const BACKLOG_KINDS: [&str; 8] = [
 ];
 
 /// Which backlogs to list.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ViewQuery {
@@ -48,6 +50,20 @@ pub struct ViewQuery {
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let rows = page_range(query.offset, query.limit)?;
+    let filters = ViewQuery {
+        offset: 0,
+        limit: None,
+        ..query
+    };
+    read_page(agent, filters.clone(), rows, move |rows| {
+        rank(agent, filters, rows)
+    })
+    .await
+}
+
+/// Asks all nodes for the backlogs that match the query, sorts them, and returns these `rows`.
+#[env::boxed]
+async fn rank(agent: &Agent, query: ViewQuery, rows: Range<usize>) -> Result<Listing<Backlog>> {
     let search_text = query.q.to_lowercase();
     let is_valid_kind = query
         .kind

@@ -2,6 +2,7 @@
 //! its own.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
 use broker::NodeId;
 use broker::access::{Action, Resource, principal_of};
@@ -13,6 +14,7 @@ use crate::nodes::{
     ConnectionFilter, ConnectionReport, Listing, NodeRequest, NodeResponse, call_all_nodes,
     page_range, user_name_of,
 };
+use crate::rankings::read_page;
 
 /// The names of the listeners' protocols.
 const PROTOCOL_NAMES: [&str; 8] = [
@@ -20,7 +22,7 @@ const PROTOCOL_NAMES: [&str; 8] = [
 ];
 
 /// Which connections to list.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ViewQuery {
@@ -39,7 +41,7 @@ pub struct ViewQuery {
 }
 
 /// An open connection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "http",
     derive(schemars::JsonSchema),
@@ -79,6 +81,24 @@ pub struct OpenConnection {
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnection>> {
     let rows = page_range(query.offset, query.limit)?;
+    let filters = ViewQuery {
+        offset: 0,
+        limit: None,
+        ..query
+    };
+    read_page(agent, filters.clone(), rows, move |rows| {
+        rank(agent, filters, rows)
+    })
+    .await
+}
+
+/// Asks all nodes for the connections that match the query, sorts them, and returns these `rows`.
+#[env::boxed]
+async fn rank(
+    agent: &Agent,
+    query: ViewQuery,
+    rows: Range<usize>,
+) -> Result<Listing<OpenConnection>> {
     let may_describe_cluster = agent.is_allowed(Action::Describe, Resource::CLUSTER);
     let caller = agent.caller().principal();
     let principal = match query.user.as_deref().map(principal_of) {

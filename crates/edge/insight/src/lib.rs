@@ -24,6 +24,7 @@ mod nodes;
 pub mod peek;
 pub mod permission;
 mod protocol;
+mod rankings;
 pub mod request;
 pub mod route;
 mod scan;

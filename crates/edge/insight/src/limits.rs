@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// The end of the last page that a list has.
 pub(crate) const ROWS_MAX: usize = 100_000;
+/// The rankings of one listing that a node keeps for further pages. Each has up to [`ROWS_MAX`]
+/// rows.
+pub(crate) const RANKINGS_MAX: usize = 4;
 /// The time for another node's answer. The view goes on without it.
 pub(crate) const NODE_WAIT: Duration = Duration::from_secs(8);
 /// The time for the answer of a partition's leader, which a node asks while it prepares its own answer.
