@@ -43,6 +43,6 @@ pub use session::{
     Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionHolder,
     SessionTask, Source, Subscription, Will,
 };
-pub use shard::SessionShard;
+pub use shard::{SessionShard, ShardLoad};
 pub use shares::{Generation, LastConnection, MemberLogin};
 pub use view::{RecordDelivery, SessionView};

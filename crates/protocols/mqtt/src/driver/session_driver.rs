@@ -125,7 +125,7 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
             return;
         }
 
-        // Stop when this node loses the shard, because the next leader repeats the job.
+        // Stop when this node loses or reloads the shard, because the next load repeats the job.
         let leadership_lost = async {
             while sessions.leads_shard_of(&job) {
                 sleep(MAINTENANCE_PERIOD / 5).await;

@@ -7,7 +7,7 @@ use broker::coordinator::NodeAccounts;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::machine::{Changes, Limits, Reply, Request, SessionShard, Work};
+use crate::machine::{Changes, Limits, Reply, Request, SessionShard, ShardLoad, Work};
 use broker::Node;
 use broker::append::wait_for_acks;
 use broker::claims::ClaimsReport;
@@ -26,13 +26,21 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct LocalShards {
     node: Arc<Node>,
     pub(crate) coordinator: Arc<Coordinator<SessionShard>>,
-    jobs: Mutex<mpsc::UnboundedReceiver<DueTask<Work>>>,
+    jobs: Mutex<mpsc::UnboundedReceiver<DueTask<IssuedWork>>>,
 }
 
 /// Work of a shard.
 #[derive(Debug)]
 pub struct Job {
-    due: DueTask<Work>,
+    due: DueTask<IssuedWork>,
+}
+
+/// Work, and the load of the shard that has requested it. Each load requests all unfinished work
+/// again, so the work of an earlier load has to stop.
+#[derive(Debug)]
+pub struct IssuedWork {
+    load: ShardLoad,
+    work: Work,
 }
 
 /// What [`LocalShards::update_all`] passes to its closure beside the shard.
@@ -50,7 +58,12 @@ impl Job {
     /// What to do.
     #[must_use]
     pub fn work(&self) -> &Work {
-        &self.due.task
+        &self.due.task.work
+    }
+
+    /// Whether the load of the shard that has given this job still lasts.
+    fn is_current(&self) -> bool {
+        self.due.task.load.is_current()
     }
 }
 
@@ -120,7 +133,7 @@ impl LocalShards {
     }
 
     /// Waits until the shard's record that caused `job` (work such as publishing a will) is
-    /// committed. Returns false if this node has lost the shard's leadership meanwhile.
+    /// committed. Returns false if this node has lost or reloaded the shard meanwhile.
     pub async fn wait_until_committed(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else {
             return false;
@@ -137,10 +150,10 @@ impl LocalShards {
                 return false;
             }
         }
-        true
+        job.is_current()
     }
 
-    /// Whether this node still leads the shard that has given a job.
+    /// Whether this node still leads the shard that has given a job, and has not reloaded it.
     #[must_use]
     pub fn leads_shard_of(&self, job: &Job) -> bool {
         self.shard_of(job).is_some()
@@ -152,7 +165,9 @@ impl LocalShards {
         let Some(shard) = self.shard_of(job) else {
             return false;
         };
-        self.coordinator.confirm_leadership(&shard).await && !self.node.is_cut_off_from_quorum()
+        self.coordinator.confirm_leadership(&shard).await
+            && !self.node.is_cut_off_from_quorum()
+            && job.is_current()
     }
 
     /// Reports the end of a job. Returns false if that has to be repeated.
@@ -161,14 +176,17 @@ impl LocalShards {
             return true;
         };
         self.update_shard(&shard, Limits::default(), |machine, _, changes| {
-            machine.finish(job.work(), is_refused, changes);
+            // Checked again under the shard's lock. A later load may have equal work under way.
+            if job.is_current() {
+                machine.finish(job.work(), is_refused, changes);
+            }
         })
     }
 
     fn shard_of(&self, job: &Job) -> Option<Arc<Shard<SessionShard>>> {
         self.coordinator
             .shard(job.due.shard)
-            .filter(|shard| shard.epoch() == job.due.epoch)
+            .filter(|shard| shard.epoch() == job.due.epoch && job.is_current())
     }
 
     /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard
@@ -196,7 +214,7 @@ impl LocalShards {
                     &mut changes,
                 );
                 has_changed = true;
-                to_step(changes, Vec::new())
+                to_step(machine, changes, Vec::new())
             });
         }
         has_changed
@@ -218,15 +236,20 @@ impl LocalShards {
 }
 
 fn to_step(
+    shard: &SessionShard,
     Changes { records, work }: Changes,
     replies: Vec<(RequestToken, Reply)>,
 ) -> Step<SessionShard> {
+    let issue = |work| IssuedWork {
+        load: shard.load(),
+        work,
+    };
     Step {
         records,
         transaction: None,
         replies,
         awaits_earlier_appends: true,
-        tasks: work,
+        tasks: work.into_iter().map(issue).collect(),
     }
 }
 
@@ -238,7 +261,7 @@ impl Machine for SessionShard {
     type Config = Arc<Node>;
     type Request = (Request, Limits);
     type Reply = Reply;
-    type Task = Work;
+    type Task = IssuedWork;
 
     /// Reports the offset ranges that MQTT still needs in each requested partition, so that
     /// retention keeps them.
@@ -299,7 +322,7 @@ impl Machine for SessionShard {
         let reply = self.handle(request, now.0, limits, &mut changes);
         Step {
             awaits_earlier_appends: must_await_commit,
-            ..to_step(changes, vec![(token, reply)])
+            ..to_step(self, changes, vec![(token, reply)])
         }
     }
 
@@ -308,7 +331,7 @@ impl Machine for SessionShard {
     }
 
     fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
-        to_step(Changes::default(), Vec::new())
+        to_step(self, Changes::default(), Vec::new())
     }
 
     fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, Reply)> {
@@ -348,6 +371,35 @@ mod tests {
         SessionShard::default()
             .handle_request(Duration::ZERO, Timestamp(0), RequestToken(0), request)
             .awaits_earlier_appends
+    }
+
+    /// A job of `shard`, always in the same partition and leader epoch.
+    fn job_of(shard: &SessionShard) -> Job {
+        let changes = Changes {
+            records: Vec::new(),
+            work: vec![Work::DeleteShareQueues(1, Vec::new())],
+        };
+        let due = DueTask {
+            shard: 0,
+            epoch: records::LeaderEpoch(1),
+            after_offset: records::Offset::ZERO,
+            task: to_step(shard, changes, Vec::new()).tasks.remove(0),
+        };
+        Job { due }
+    }
+
+    #[test]
+    fn a_reload_in_the_same_epoch_ends_the_jobs_of_the_earlier_load() {
+        let shard = SessionShard::default();
+        let earlier = job_of(&shard);
+        assert!(earlier.is_current());
+
+        drop(shard);
+        let reloaded = SessionShard::default();
+        let repeated = job_of(&reloaded);
+        assert_eq!(earlier.work(), repeated.work());
+        assert!(!earlier.is_current());
+        assert!(repeated.is_current());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use broker::claims::Claimant;
 use broker::coordinator::Accounts;
@@ -26,9 +26,24 @@ use super::view::SessionView;
 /// How often the index is stored. A new leader scans the records of this time again.
 const CHECKPOINT_MS: i64 = 10_000;
 
+/// Stands for one load of a partition. A failed append ends it, and the partition is then loaded
+/// again in the same leader epoch.
+#[derive(Clone, Debug)]
+pub struct ShardLoad(Weak<()>);
+
+impl ShardLoad {
+    /// Whether the [`SessionShard`] of this load still exists.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
+
 /// The sessions, retained messages and shared subscriptions of one partition.
 #[derive(Debug, Default)]
 pub struct SessionShard {
+    /// Keeps its [`ShardLoad`] current. It comes first, so that it is dropped before the tables.
+    load: Arc<()>,
     table: SessionTable,
     retained: RetainedStore,
     shares: SharedSubscriptions,
@@ -46,6 +61,12 @@ impl SessionShard {
         let mut shard = SessionShard::default();
         shard.table.owners.accounts = Some(accounts);
         shard
+    }
+
+    /// The load that lasts until this shard is dropped.
+    #[must_use]
+    pub fn load(&self) -> ShardLoad {
+        ShardLoad(Arc::downgrade(&self.load))
     }
 
     /// To be called before the replay of a restored log. Its clients have had no cluster to return
