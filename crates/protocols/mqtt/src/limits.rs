@@ -55,6 +55,8 @@ pub(crate) const UNAVAILABLE_SECONDS_MAX: u32 = 8; // internal
 pub(crate) const CONCURRENT_JOBS_MAX: usize = 512; // internal
 /// How often a node looks for new rules, partitions, lost nodes and due wills.
 pub(crate) const MAINTENANCE_PERIOD: Duration = Duration::from_millis(250); // internal
+/// The pause between two steps of a shard's long work.
+pub(crate) const STEP_PAUSE: Duration = Duration::from_millis(10); // internal
 /// A message of a shared subscription goes to another member so long after its node has died.
 pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15); // internal
 /// A message that waits for one member of a share is offered again after this time, in case its node has died or has missed

@@ -17,7 +17,7 @@ use super::client::ShardClient;
 use super::shards::Job;
 use super::wills::DueWill;
 use super::{mapping, scan};
-use crate::limits::{CONCURRENT_JOBS_MAX, MAINTENANCE_PERIOD};
+use crate::limits::{CONCURRENT_JOBS_MAX, MAINTENANCE_PERIOD, STEP_PAUSE};
 use crate::machine::{Request, SessionTask, Work};
 use crate::metrics::Dropped;
 
@@ -79,6 +79,7 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
 
         let image = shard_client.node().image();
         let mut lost_connections = BTreeMap::<_, Vec<_>>::new();
+        let mut has_pending_steps = false;
         let is_lost = |node, epoch| {
             image.broker(NodeId(node)).is_none_or(|broker| {
                 broker.epoch > epoch || (broker.epoch == epoch && broker.fenced)
@@ -100,10 +101,16 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
                         .push(holder.token);
                 }
                 Dropped::Expired.add((retained - shard.stats().retained) as u64);
+                has_pending_steps |= shard.has_pending_steps();
             });
         lost_connections.into_iter().for_each(|(node, tokens)| {
             shard_client.evict_later(NodeId(node), tokens, Eviction::Lost);
         });
+
+        if has_pending_steps {
+            sleep(STEP_PAUSE).await;
+            continue;
+        }
 
         // A subscription may wait for the scan of a new partition.
         if timeout(MAINTENANCE_PERIOD, scan_requests.changed())

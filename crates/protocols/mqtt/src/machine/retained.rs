@@ -23,6 +23,10 @@ use super::scopes::{Scopes, Usage};
 const PAGE_MESSAGES: usize = 256;
 const PAGE_BYTES: usize = 64 << 10;
 const PAGE_NAMES: usize = 8_192;
+/// How many messages a tick or a reservation counts for their scopes. The shard is locked meanwhile.
+const COUNTED_PER_STEP: usize = 512;
+/// How many a stored message counts. One step of the scan stores hundreds.
+const COUNTED_PER_MESSAGE: usize = 8;
 /// The most branches in a response.
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
@@ -70,7 +74,7 @@ pub(super) struct RetainedStore {
     by_name: BTreeMap<Box<str>, Box<[u8]>>,
     expiring: Deadlines<i64, Box<str>>,
     pub bytes: usize,
-    /// The bytes per scope. They are counted only from the first time that the limit is near.
+    /// The bytes per scope. They are counted only from the first time that the store is half full.
     scopes: Option<Scopes>,
     pub deletions: RetainedDeletions,
     pub reservations: super::promises::Reservations,
@@ -167,6 +171,7 @@ impl RetainedStore {
             .map_or(0, |value| ENTRY_BYTES + mqtt_topic.len() + value.len());
         let added_bytes = bytes.saturating_sub(stored_bytes);
         let bytes_max = bytes_max.saturating_sub(self.reservations.bytes());
+        self.count_scopes(accounts, COUNTED_PER_STEP);
         if !self.fits_limits(mqtt_topic, partition, added_bytes, bytes_max, accounts) {
             return None;
         }
@@ -193,41 +198,46 @@ impl RetainedStore {
         bytes_max: usize,
         accounts: Option<&dyn Accounts>,
     ) -> bool {
-        match accounts {
-            _ if added_bytes == 0 => true,
-            Some(accounts) => share::fits_user_limit((self.bytes, bytes_max), added_bytes, || {
-                self.bytes_in_scope(mqtt_topic, partition, accounts)
-            }),
-            None => self.bytes + added_bytes <= bytes_max,
+        if added_bytes == 0 {
+            return true;
         }
+        let Some(accounts) = accounts else {
+            return self.bytes + added_bytes <= bytes_max;
+        };
+
+        // Scopes matter only above nine tenths of the limit. Their count takes many steps, so it
+        // begins well before that.
+        if self.scopes.is_none() && self.bytes + added_bytes > bytes_max / 2 {
+            self.scopes = Some(Scopes::new(accounts.policy()));
+            self.count_scopes(Some(accounts), COUNTED_PER_STEP);
+        }
+        share::fits_user_limit((self.bytes, bytes_max), added_bytes, || {
+            self.scopes
+                .as_ref()
+                .map_or(0, |scopes| scopes.bytes_in_scope_of(mqtt_topic, partition))
+        })
     }
 
-    /// The bytes of all retained messages in the same scope as `mqtt_topic`, which is the narrowest
-    /// ACL pattern that allows writing it. It counts all scopes first if they are missing.
-    fn bytes_in_scope(
-        &mut self,
-        mqtt_topic: &str,
-        partition: PartitionId,
-        accounts: &dyn Accounts,
-    ) -> usize {
-        let policy = accounts.policy();
-        if let Some(scopes) = &mut self.scopes {
-            scopes.update_policy(&policy, &self.by_name, |mqtt_topic, value| {
+    /// Counts up to `names_max` further messages for their scopes, if those are needed and do not
+    /// reflect the present ACLs yet.
+    fn count_scopes(&mut self, accounts: Option<&dyn Accounts>, names_max: usize) {
+        if let Some(scopes) = &mut self.scopes
+            && let Some(accounts) = accounts
+        {
+            let policy = accounts.policy();
+            scopes.advance(&policy, &self.by_name, names_max, |mqtt_topic, value| {
                 usage_of(mqtt_topic, value)
             });
         }
-        let scopes = self.scopes.get_or_insert_with(|| {
-            let mut scopes = Scopes::new(policy);
-            for (mqtt_topic, value) in &self.by_name {
-                if let Some(usage) = usage_of(mqtt_topic, value) {
-                    scopes.add(mqtt_topic, &usage);
-                }
-            }
-            scopes
-        });
-        scopes
-            .bytes
-            .usage_of(&scopes.scope_of(mqtt_topic, partition))
+    }
+
+    /// Does one step of counting the scopes, if there is anything to count.
+    pub(super) fn continue_counting(&mut self, accounts: Option<&dyn Accounts>) {
+        self.count_scopes(accounts, COUNTED_PER_STEP);
+    }
+
+    pub(super) fn is_counting(&self) -> bool {
+        self.scopes.as_ref().is_some_and(Scopes::is_counting)
     }
 
     /// Retains `incoming` under its MQTT topic, or deletes that topic's message if the payload is
@@ -274,6 +284,7 @@ impl RetainedStore {
             .as_deref()
             .map_or(0, size)
             .saturating_sub(stored_bytes.unwrap_or(0));
+        self.count_scopes(accounts, COUNTED_PER_MESSAGE);
         let has_space = self.reservations.release(mqtt_topic)
             || self.fits_limits(
                 mqtt_topic,

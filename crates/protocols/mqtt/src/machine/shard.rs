@@ -236,12 +236,21 @@ impl SessionShard {
         changes.work.append(&mut self.replayed_work);
         self.retained.expire(now_ms, changes);
         self.retained.reservations.expire(now_ms);
+        self.retained
+            .continue_counting(self.table.owners.accounts.as_deref());
         let is_due = now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs();
         if self.is_checkpoint_requested.take() || is_due {
             self.checkpoint_ms = now_ms;
             self.table.index.checkpoint(changes);
         }
         self.table.tick(now_ms, is_lost, changes)
+    }
+
+    /// Whether long work is under way, of which each tick does one step. The next tick should then
+    /// come soon.
+    #[must_use]
+    pub fn has_pending_steps(&self) -> bool {
+        self.retained.is_counting()
     }
 
     /// Records that work which the shard has requested is done, or has failed for good.
