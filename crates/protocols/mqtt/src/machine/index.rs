@@ -3,7 +3,8 @@
 //!
 //! Invariant: a filter's spans may cover too much, but they leave out no match from `from` to the
 //! end of the scan. A checkpoint stores all changed filters before the scanned offsets, and a new
-//! leader scans again from those.
+//! leader scans again from those. A checkpoint that takes several steps stores the offsets of its
+//! beginning, so a stored filter can be ahead of the stored scan, but never behind it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use gateway::PartitionId;
 use names::FilterTrie;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
+use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer, encode};
 use super::kept::RetainedMessage;
 use super::message::{Epochs, PartitionOffsets, partition_value};
 use super::session::{Progress, Subscription};
@@ -23,6 +24,8 @@ use super::session::{Progress, Subscription};
 const SPANS_MAX: usize = 64;
 /// Matches that are closer share a span, because one read covers them anyway.
 const GAP_MIN: i64 = 64;
+/// The most filters that one step of a checkpoint stores. The shard is locked meanwhile.
+pub(super) const FILTERS_PER_STEP_MAX: usize = 256;
 
 /// A record of a mapped partition.
 #[derive(Debug)]
@@ -82,6 +85,26 @@ pub(super) struct FilterIndex {
     is_scan_dirty: bool,
     /// Where the scan of each partition ended at the last checkpoint.
     stored_ends: BTreeMap<PartitionId, i64>,
+    pending_checkpoint: Option<PendingCheckpoint>,
+    /// A scan was moved back, or a partition has lost its prefix. The stored offsets are then wrong
+    /// and not only old, so the next step of a checkpoint stores everything.
+    is_stored_scan_invalid: bool,
+}
+
+/// A checkpoint that has not stored everything yet.
+#[derive(Debug)]
+struct PendingCheckpoint {
+    /// The filters that had changed at its beginning, and are not stored yet.
+    filters: BTreeSet<Arc<str>>,
+    /// The scan at its beginning, unless that was stored already.
+    scan: Option<ScanSnapshot>,
+}
+
+#[derive(Debug)]
+struct ScanSnapshot {
+    /// The encoded [`ScanState`].
+    value: Vec<u8>,
+    ends: BTreeMap<PartitionId, i64>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -155,6 +178,11 @@ impl Matches {
     fn add(&mut self, offset: i64) {
         // A record that is scanned again must not be counted twice.
         let is_new = self.spans.last().is_none_or(|span| offset >= span.end);
+        // Nor may it widen the last span over all that lies in between.
+        if !is_new && self.spans.iter().any(|span| span.contains(&offset)) {
+            return;
+        }
+
         match self.spans.last_mut() {
             Some(last) if offset >= last.end + GAP_MIN => self.spans.push(offset..offset + 1),
             // After a replay, the spans can be ahead of the scan.
@@ -177,7 +205,7 @@ impl FilterIndex {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
         let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
         self.scan_state = ScanState { epochs, ..scanned };
-        self.record_checkpointed_ends();
+        self.stored_ends = self.scan_ends();
     }
 
     /// Applies a record of the state log to the index of the offset ranges (spans) in which each
@@ -504,6 +532,7 @@ impl FilterIndex {
         let old_prefix = prefixes.insert(partition, prefix.clone());
         if old_prefix.is_some_and(|old_prefix| old_prefix != *prefix) {
             offsets.start = offsets.end;
+            self.is_stored_scan_invalid = true;
             self.is_scan_dirty = true;
         }
     }
@@ -530,7 +559,10 @@ impl FilterIndex {
         self.scan_state
             .epochs
             .retain(|partition, _| mapped.contains_key(partition));
-        self.is_scan_dirty |= self.scan_state.offsets.len() < previous_count;
+        if self.scan_state.offsets.len() < previous_count {
+            self.is_stored_scan_invalid = true;
+            self.is_scan_dirty = true;
+        }
         for (partition, prefix) in mapped {
             self.set_prefix(*partition, prefix);
         }
@@ -553,6 +585,7 @@ impl FilterIndex {
             .entry(partition)
             .or_insert(offset..offset);
         *scanned = scanned.start.min(offset)..scanned.end.min(offset);
+        self.is_stored_scan_invalid = true;
         self.is_scan_dirty = true;
     }
 
@@ -585,36 +618,81 @@ impl FilterIndex {
     /// changed, then the offsets up to which the partitions were read. In that order, a new leader
     /// that resumes from those offsets misses no match.
     pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
-        for filter in std::mem::take(&mut self.changed) {
-            self.filters.update(&filter, |value| {
-                match value.as_mut().map(RefCell::get_mut) {
-                    Some(tracked) => {
-                        tracked.is_changed = false;
-                        tracked.matches.retain(|(partition, _)| {
-                            self.scan_state.offsets.contains_key(partition)
-                        });
-                        let counts = Vec::from_iter(
-                            tracked.matches.iter().map(|(_, matches)| &matches.counts),
-                        );
-                        changes.put(FILTER, &filter, &(&tracked.matches, counts));
-                    }
-                    None => changes.delete(FILTER, &filter),
-                }
-            });
-        }
-        if std::mem::take(&mut self.is_scan_dirty) {
-            changes.put(SCANNED, "", &(&self.scan_state, &self.scan_state.epochs));
-            self.record_checkpointed_ends();
+        // A checkpoint that is under way has filters that no later one would store.
+        self.store_pending(usize::MAX, changes);
+        self.begin_checkpoint();
+        self.store_pending(usize::MAX, changes);
+        self.is_stored_scan_invalid = false;
+    }
+
+    pub(super) fn has_pending_checkpoint(&self) -> bool {
+        self.pending_checkpoint.is_some()
+    }
+
+    /// Begins a checkpoint, which [`FilterIndex::continue_checkpoint`] writes in steps. None may be
+    /// under way.
+    pub(super) fn begin_checkpoint(&mut self) {
+        let is_scan_dirty = std::mem::take(&mut self.is_scan_dirty);
+        let scan = is_scan_dirty.then(|| ScanSnapshot {
+            value: encode(&(&self.scan_state, &self.scan_state.epochs)),
+            ends: self.scan_ends(),
+        });
+        self.pending_checkpoint = Some(PendingCheckpoint {
+            filters: std::mem::take(&mut self.changed),
+            scan,
+        });
+    }
+
+    /// Writes the next part of the checkpoint that is under way, if there is one.
+    pub(super) fn continue_checkpoint(&mut self, changes: &mut Changes) {
+        if self.is_stored_scan_invalid && self.has_pending_checkpoint() {
+            self.checkpoint(changes);
+        } else {
+            self.store_pending(FILTERS_PER_STEP_MAX, changes);
         }
     }
 
-    fn record_checkpointed_ends(&mut self) {
-        self.stored_ends = self
-            .scan_state
+    /// Stores up to `filters_max` filters of the pending checkpoint, and after the last one its
+    /// scan.
+    fn store_pending(&mut self, filters_max: usize, changes: &mut Changes) {
+        let Some(mut pending) = self.pending_checkpoint.take() else {
+            return;
+        };
+        for filter in std::iter::from_fn(|| pending.filters.pop_first()).take(filters_max) {
+            self.store_filter(&filter, changes);
+        }
+
+        if !pending.filters.is_empty() {
+            self.pending_checkpoint = Some(pending);
+        } else if let Some(ScanSnapshot { value, ends }) = pending.scan {
+            changes.put_encoded(SCANNED, "", Some(value));
+            self.stored_ends = ends;
+        }
+    }
+
+    /// Stores the present matches of a filter, or a tombstone if no session has it any more.
+    fn store_filter(&mut self, filter: &str, changes: &mut Changes) {
+        self.filters
+            .update(filter, |value| match value.as_mut().map(RefCell::get_mut) {
+                Some(tracked) => {
+                    tracked.is_changed = false;
+                    tracked
+                        .matches
+                        .retain(|(partition, _)| self.scan_state.offsets.contains_key(partition));
+                    let counts =
+                        Vec::from_iter(tracked.matches.iter().map(|(_, matches)| &matches.counts));
+                    changes.put(FILTER, filter, &(&tracked.matches, counts));
+                }
+                None => changes.delete(FILTER, filter),
+            });
+    }
+
+    fn scan_ends(&self) -> BTreeMap<PartitionId, i64> {
+        self.scan_state
             .offsets
             .iter()
             .map(|(id, scanned)| (*id, scanned.end))
-            .collect();
+            .collect()
     }
 
     /// The offset from which a new leader would scan a partition.

@@ -238,11 +238,14 @@ impl SessionShard {
         self.retained.reservations.expire(now_ms);
         self.retained
             .continue_counting(self.table.owners.accounts.as_deref());
-        let is_due = now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs();
-        if self.is_checkpoint_requested.take() || is_due {
+        let is_due = self.is_checkpoint_requested.get()
+            || now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs();
+        if is_due && !self.table.index.has_pending_checkpoint() {
+            self.is_checkpoint_requested.set(false);
             self.checkpoint_ms = now_ms;
-            self.table.index.checkpoint(changes);
+            self.table.index.begin_checkpoint();
         }
+        self.table.index.continue_checkpoint(changes);
         self.table.tick(now_ms, is_lost, changes)
     }
 
@@ -250,7 +253,7 @@ impl SessionShard {
     /// come soon.
     #[must_use]
     pub fn has_pending_steps(&self) -> bool {
-        self.retained.is_counting()
+        self.retained.is_counting() || self.table.index.has_pending_checkpoint()
     }
 
     /// Records that work which the shard has requested is done, or has failed for good.
@@ -423,7 +426,7 @@ impl SessionShard {
     }
 
     /// Records that the shard's offsets in a scanned partition are valid in this leader epoch. The
-    /// next tick stores all such changes together.
+    /// next checkpoint begins early, and stores all such changes together.
     pub fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
         if self.epoch(partition) != Some(epoch) {
             self.table.index.set_epoch(partition, epoch);

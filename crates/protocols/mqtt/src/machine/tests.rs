@@ -1,5 +1,6 @@
 //! Sessions, the index and retained messages, also across a replay.
 
+mod fleet;
 mod retaining;
 
 use broker::coordinator::Accounts;
