@@ -112,6 +112,7 @@ impl SessionTable {
             .flat_map(|session| session.indexed_subscriptions())
             .for_each(|subscription| self.index.track(&subscription.filter));
         self.index.finish_replay();
+        self.owners.finish_replay();
 
         let first_tasks = self
             .sessions

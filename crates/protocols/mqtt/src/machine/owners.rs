@@ -76,6 +76,8 @@ pub(super) struct SessionOwners {
     session_counts: BTreeMap<Box<str>, usize>,
     stored: BTreeMap<Box<str>, Account>,
     checked_policy: Option<Arc<Policy>>,
+    /// The users whose replayed accounts differ from `checked_policy`, until the next check.
+    outdated: BTreeSet<Box<str>>,
     /// The deleted users whose sessions have not all ended yet.
     pub deleted: BTreeSet<Box<str>>,
     /// The users whose logins were ended, until their sessions have lost their wills.
@@ -90,6 +92,23 @@ impl SessionOwners {
                 .and_then(Account::decode)
                 .map(|account| (principal.into(), account)),
         );
+    }
+
+    /// Finds the users whose accounts have changed since they were stored. That visits all users, so
+    /// it is part of the replay, which has a thread of its own.
+    pub(super) fn finish_replay(&mut self) {
+        self.checked_policy = self.accounts.as_ref().map(|accounts| accounts.policy());
+        let principals = self.stored.keys().chain(self.session_counts.keys());
+        self.outdated = principals
+            .filter(|principal| self.is_outdated(principal))
+            .cloned()
+            .collect();
+    }
+
+    fn is_outdated(&self, principal: &str) -> bool {
+        let stored_account = self.stored.get(principal).copied().unwrap_or_default();
+        self.current(principal)
+            .is_some_and(|current| current != stored_account)
     }
 
     pub(super) fn count(&self, principal: &str) -> usize {
@@ -141,22 +160,18 @@ impl SessionOwners {
         let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else {
             return;
         };
-        let principals: BTreeSet<Box<str>> = match self.checked_policy.replace(policy.clone()) {
-            Some(previous) if Arc::ptr_eq(&previous, &policy) => return,
-            Some(previous) => policy
+        let mut principals = std::mem::take(&mut self.outdated);
+        // A shard without a replay has no users before its first check.
+        let previous = self.checked_policy.replace(policy.clone());
+        if let Some(previous) = previous.filter(|previous| !Arc::ptr_eq(previous, &policy)) {
+            let changed = policy
                 .users_changed_since(&previous)
                 .map(|user| principal_of(user).into_boxed_str())
                 .filter(|principal| {
                     self.stored.contains_key(principal) || self.count(principal) > 0
-                })
-                .collect(),
-            None => self
-                .stored
-                .keys()
-                .chain(self.session_counts.keys())
-                .cloned()
-                .collect(),
-        };
+                });
+            principals.extend(changed);
+        }
 
         for principal in principals {
             let Some(current) = self.current(&principal) else {
@@ -194,5 +209,45 @@ impl SessionOwners {
         if self.stored.remove(principal).is_some() {
             changes.delete(OWNER, principal);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct NoUsers(Arc<Policy>);
+
+    impl Accounts for NoUsers {
+        fn policy(&self) -> Arc<Policy> {
+            self.0.clone()
+        }
+
+        fn has_permissions(&self, _: &str) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn the_replay_leaves_only_the_changed_users_to_the_first_check() {
+        let mut owners = SessionOwners {
+            accounts: Some(Arc::new(NoUsers(Arc::default()))),
+            ..SessionOwners::default()
+        };
+        for device in 0..100 {
+            owners.add(&format!("User:d{device}"));
+        }
+        let with_password = Account {
+            password: Some(PasswordVersion::default()),
+            ..Account::default()
+        };
+        owners.stored.insert("User:d7".into(), with_password);
+
+        let changed = BTreeSet::from([Box::<str>::from("User:d7")]);
+        owners.finish_replay();
+        assert_eq!(owners.outdated, changed);
+        owners.check_policy(&mut Changes::default());
+        assert_eq!(owners.deleted, changed);
     }
 }
