@@ -18,8 +18,8 @@ use super::error::TransactionError;
 use super::limits;
 use super::reply::TransactionReply;
 use super::request::{
-    AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, InitRequest, MarkersWritten,
-    TransactionRequest, is_gateway_id,
+    AddPartitionsRequest, EndRequest, InitRequest, MarkersWritten, TransactionRequest,
+    is_gateway_id,
 };
 use super::rules::{Decision, Outcome, Rejection, initial_state};
 use super::schema;
@@ -49,6 +49,8 @@ pub struct TransactionShard {
     config: TransactionConfig,
     availability: Availability,
     pub(super) entries: BTreeMap<Arc<str>, TransactionEntry>,
+    /// How many of the `entries` belong to the broker's own gateways.
+    gateway_id_count: usize,
     timers: Timers<Arc<str>>,
     /// The sequence of the last marker write.
     last_write_sequence: u64,
@@ -137,6 +139,7 @@ impl TransactionShard {
             config,
             availability: Availability::Loading,
             entries: BTreeMap::new(),
+            gateway_id_count: 0,
             timers: Timers::default(),
             last_write_sequence: 0,
             replayed: ReplayCounts::default(),
@@ -451,7 +454,10 @@ impl TransactionShard {
                 entry.state = state;
                 entry
             }
-            btree_map::Entry::Vacant(entry) => entry.insert(TransactionEntry::new(state)),
+            btree_map::Entry::Vacant(entry) => {
+                self.gateway_id_count += usize::from(is_gateway_id(id));
+                entry.insert(TransactionEntry::new(state))
+            }
         };
 
         let delay = match entry.state.phase {
@@ -535,13 +541,20 @@ impl TransactionShard {
             }
             TransactionPhase::Ending { .. } => {}
             TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
-                self.entries.remove(id);
+                self.remove_entry(id);
                 let key = schema::encode_key(id);
                 context
                     .effects
                     .records
                     .push(CoordinatorRecord { key, value: None });
             }
+        }
+    }
+
+    fn remove_entry(&mut self, id: &str) {
+        let removed = self.entries.remove(id);
+        if removed.is_some() && is_gateway_id(id) {
+            self.gateway_id_count -= 1;
         }
     }
 
@@ -556,6 +569,7 @@ impl TransactionShard {
     /// partition has moved.
     pub fn close(&mut self, error: TransactionError) {
         self.entries.clear();
+        self.gateway_id_count = 0;
         self.timers.clear();
         self.availability = Availability::Closed(error);
     }
@@ -582,8 +596,7 @@ impl TransactionShard {
     }
 
     fn client_id_count(&self) -> usize {
-        self.entries.len()
-            - access::share::values_with_prefix(&self.entries, Some(GATEWAY_PREFIX)).count()
+        self.entries.len() - self.gateway_id_count
     }
 
     /// Whether an id has a transaction that lacks its outcome or a marker.

@@ -5,6 +5,7 @@ use super::{
 };
 use crate::schema::stored::MalformedRecord;
 use crate::shard::ReplayCounts;
+use crate::transactions::request::is_gateway_id;
 use crate::transactions::schema::{self, Key};
 use crate::transactions::state::TransactionPhase;
 use records::Timestamp;
@@ -36,12 +37,14 @@ impl TransactionShard {
         };
         match value {
             Some(value) => {
-                self.entries
-                    .insert(id.into(), TransactionEntry::new(schema::decode(value)?));
+                let entry = TransactionEntry::new(schema::decode(value)?);
+                let is_gateway = is_gateway_id(id.as_str());
+                let previous = self.entries.insert(id.into(), entry);
+                if previous.is_none() && is_gateway {
+                    self.gateway_id_count += 1;
+                }
             }
-            None => {
-                self.entries.remove(id.as_str());
-            }
+            None => self.remove_entry(id.as_str()),
         }
         Ok(true)
     }
