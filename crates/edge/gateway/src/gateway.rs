@@ -14,6 +14,7 @@ use monitor::metrics::Metric;
 use parking_lot::Mutex;
 
 use crate::error::{Kind, Result};
+use crate::group_deletion::DeleteGroupAs;
 use crate::leader::{self, RequestHandler};
 use crate::peers::{KafkaClientFactory, KafkaClientPool};
 use crate::remote::InternalClient;
@@ -48,6 +49,10 @@ impl Gateway {
         node.link().serve(&broker, |broker, monitor::GetReport, _| {
             monitor::NodeReport::collect_encoded(broker)
         });
+        node.link()
+            .serve(&broker, |broker, request: DeleteGroupAs, _| {
+                request.handle(broker)
+            });
 
         let router = Arc::new(Router {
             local: request_handler,

@@ -19,6 +19,7 @@ pub mod finding;
 mod flow;
 pub mod following;
 mod gateway;
+mod group_deletion;
 mod idempotency;
 mod kafka_writes;
 mod leader;

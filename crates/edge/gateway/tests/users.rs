@@ -5,11 +5,11 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use broker::access::PolicyChange;
+use broker::access::{AuthMethod, Login, PolicyChange, RETRY_PREFIX};
 use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, Endpoint, SecurityProtocol};
+use broker::{Broker, CreateTopic, Endpoint, SecurityProtocol, SubmitMode};
 use env::sim::Sim;
-use walser_gateway::{Agent, Gateway};
+use walser_gateway::{Agent, Gateway, Kind};
 
 async fn start(sim: &Sim) -> Agent {
     let mut settings = Settings::new();
@@ -52,4 +52,40 @@ async fn a_deletion_removes_a_credential_that_the_node_has_not_seen_yet() {
 
     let again = agent.delete_user("ops").await.unwrap_err();
     assert_eq!(again.message, "There is no user 'ops'.");
+}
+
+#[tokio::test]
+async fn a_deleted_user_cannot_delete_the_retry_topic_of_a_group() {
+    let sim = Sim::new(7);
+    let agent = start(&sim).await;
+    let gateway = agent.gateway();
+    let node = gateway.internal_client();
+
+    // This also waits for the group's coordinator.
+    let unknown = agent.delete_group("readers").await.unwrap_err();
+    assert!(unknown.is(Kind::NotFound), "{unknown}");
+
+    let retry_topic = format!("{RETRY_PREFIX}readers");
+    let creation = CreateTopic {
+        name: retry_topic.clone(),
+        ..CreateTopic::default()
+    };
+    let mut created = node
+        .replicas
+        .create_topics(vec![creation], &SubmitMode::Apply)
+        .await;
+    created.remove(0).unwrap();
+
+    let credentials = PolicyChange::set_password("ops", "secret", b"salt");
+    agent.change_policy(credentials).await.unwrap();
+    let login = Login::new(&gateway.guard().policy(), "ops", AuthMethod::Jaas).unwrap();
+    agent.delete_user("ops").await.unwrap();
+
+    let mode = SubmitMode::ApplyAs(login);
+    let late = node.drivers.delete_group("readers".to_owned(), &mode).await;
+    assert!(late.is_err());
+    assert!(gateway.topic(&retry_topic).is_ok());
+
+    agent.delete_group("readers").await.unwrap();
+    assert!(gateway.topic(&retry_topic).is_err());
 }

@@ -13,6 +13,7 @@ use metadata::{
 };
 
 use crate::drivers::Drivers;
+use replicas::SubmitMode;
 use replicas::topics::{CreateTopic, TopicError, is_internal};
 
 impl Drivers {
@@ -67,7 +68,7 @@ impl Drivers {
 
         let creation = self
             .replicas
-            .create_topics(topics.collect(), &replicas::SubmitMode::Apply);
+            .create_topics(topics.collect(), &SubmitMode::Apply);
         let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
         missing
             .iter()
@@ -88,8 +89,15 @@ impl Drivers {
     /// The coordinator goes first, because only it can reject the deletion. A retry topic without a
     /// group shows an interrupted deletion, which this finishes. Settings alone are for a future
     /// group, and stay.
+    ///
+    /// The controller keeps the settings and the retry topic if the login in `mode` has ended.
+    /// `mode` must not be a dry run, because the coordinator has none.
     #[env::boxed]
-    pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
+    pub async fn delete_group(
+        &self,
+        group_id: String,
+        mode: &SubmitMode,
+    ) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;
         let request = GroupRequest::Delete {
             group_id: group_id.clone(),
@@ -117,7 +125,7 @@ impl Drivers {
             ids: vec![topic.id],
         });
         for operation in clear_settings.into_iter().chain(delete_retry_topic) {
-            let submitted = self.replicas.node.submit(operation).await;
+            let submitted = self.replicas.node.submit(mode.wrap(operation)).await;
             submitted.map_err(|_| GroupError::CoordinatorNotAvailable)?;
         }
         Ok(())

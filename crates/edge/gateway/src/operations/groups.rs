@@ -16,7 +16,9 @@ use wire::ErrorCode;
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result, not_found};
+use crate::group_deletion::DeleteGroupAs;
 use crate::limits::CALL_TIME_MAX;
+use crate::peers::retry_while_unavailable;
 use crate::request::Request;
 use crate::stored::TopicAndPartition;
 
@@ -226,12 +228,26 @@ impl Agent {
         let old_offsets = self.clone().offsets_before_change(name.to_owned());
         let plan = old_offsets.map(move |old| deletion.describe(old));
 
-        let (agent, name) = (self.clone(), name.to_owned());
-        let apply = async move {
-            let admin = Admin::new(&agent.kafka_writer(None).await?);
-            Ok(admin.delete_group(&name).await?)
+        let agent = self.clone();
+        let request = DeleteGroupAs {
+            group: name.to_owned(),
+            login: self.caller().login().cloned(),
         };
+        let apply =
+            async move { retry_while_unavailable(|| agent.delete_at_coordinator(&request)).await };
         self.execute_routed(operation, plan.boxed(), apply.boxed())
+            .await
+    }
+
+    /// Sends the deletion of a group to its coordinator, unless this node has been fenced since the
+    /// caller's request arrived.
+    #[env::boxed]
+    async fn delete_at_coordinator(&self, request: &DeleteGroupAs) -> Result<()> {
+        let router = &self.gateway.router;
+        router.require_epoch(self.epoch)?;
+        let deadlines = router.deadlines_after(CALL_TIME_MAX);
+        router
+            .call_coordinator(&request.group, request, deadlines)
             .await
     }
 }

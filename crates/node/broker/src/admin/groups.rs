@@ -76,7 +76,7 @@ impl SingleOperation for DeleteGroup {
         if matches!(mode, SubmitMode::ValidateOnly) {
             return Ok(());
         }
-        admin.drivers.delete_group(self.0).await
+        admin.drivers.delete_group(self.0, mode).await
     }
 }
 
