@@ -4,6 +4,7 @@
 //! limit, as the same batch of the same producer. The client's connection stops reading when its
 //! buffer is full, so the client gets backpressure and loses nothing.
 
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -142,6 +143,18 @@ impl WriteFlow {
         topic_partition: (&str, i32),
         write: impl FnOnce(RequestDeadlines) -> F,
     ) -> Result<T> {
+        let (topic, partition) = topic_partition;
+        self.write_across(topic, partition..partition.saturating_add(1), write)
+            .await
+    }
+
+    /// Like [`WriteFlow::write`], for a write that a full disk of any of these partitions can delay.
+    pub async fn write_across<T, F: Future<Output = Result<T>>>(
+        &self,
+        topic: &str,
+        partitions: Range<i32>,
+        write: impl FnOnce(RequestDeadlines) -> F,
+    ) -> Result<T> {
         self.require_not_fenced()?;
 
         let mut write = pin!(write(RequestDeadlines::UNLIMITED));
@@ -150,7 +163,10 @@ impl WriteFlow {
             if let Some(outcome) = timeout(BLOCKED_AFTER, &mut write).await {
                 return outcome;
             }
-            if self.has_full_or_failed_disk(topic_partition) {
+            let is_on_bad_disk = partitions
+                .clone()
+                .any(|partition| self.has_full_or_failed_disk((topic, partition)));
+            if is_on_bad_disk {
                 // The write counts as blocked even after space is freed, while the replicas catch
                 // up.
                 let _blocked = BlockedGuard::new(self);

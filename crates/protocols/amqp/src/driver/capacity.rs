@@ -109,7 +109,8 @@ pub(crate) fn is_full(queue: &Queue, depth: &Depth) -> bool {
 
 impl QueueManager {
     /// Like [`QueueManager::reserve_capacity`], as a write of a client's `flow`. So it waits as
-    /// long as a disk is full, which can keep the leader from counting.
+    /// long as a disk is full, which can keep the leader from counting. That goes for the disks of
+    /// all partitions, because the count includes each of them.
     #[env::boxed]
     pub(crate) async fn reserve_capacity_in_flow(
         self: &Arc<QueueManager>,
@@ -132,7 +133,8 @@ impl QueueManager {
                 }
             }
         };
-        flow.write((&topic_name.unwrap_or_default(), 0), |_| reserving)
+        let partitions = self.partition_indexes(queue);
+        flow.write_across(&topic_name.unwrap_or_default(), partitions, |_| reserving)
             .await
     }
 

@@ -22,8 +22,12 @@ pub(super) struct Bench {
 }
 
 pub(super) fn run(test: impl AsyncFnOnce(Bench)) {
+    run_with_log_dirs("/data", test);
+}
+
+pub(super) fn run_with_log_dirs(log_dirs: &str, test: impl AsyncFnOnce(Bench)) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let testing = async { test(Bench::start().await).await };
+    let testing = async { test(Bench::start(log_dirs).await).await };
     let limited = async { timeout(Duration::from_secs(1_000), Box::pin(testing)).await };
     builder
         .enable_all()
@@ -34,11 +38,11 @@ pub(super) fn run(test: impl AsyncFnOnce(Bench)) {
 }
 
 impl Bench {
-    async fn start() -> Bench {
+    async fn start(log_dirs: &str) -> Bench {
         let sim = Sim::new(1);
         let mut settings = Settings::new();
+        settings.set_flag(&format!("log.dirs={log_dirs}")).unwrap();
         for flag in [
-            "log.dirs=/data",
             "transaction.state.log.num.partitions=1",
             "share.coordinator.state.topic.num.partitions=1",
         ] {
