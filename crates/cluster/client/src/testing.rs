@@ -17,8 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 use wire::frame::{self, RequestHeader};
 use wire::messages::{
-    api_versions, create_topics, fetch, find_coordinator, heartbeat, init_producer_id, join_group,
-    leave_group, list_offsets, metadata, offset_commit, offset_fetch, produce, sync_group,
+    api_versions, create_topics, delete_records, fetch, find_coordinator, heartbeat,
+    init_producer_id, join_group, leave_group, list_offsets, metadata, offset_commit, offset_fetch,
+    produce, sync_group,
 };
 use wire::{ApiKey, ErrorCode, Request};
 
@@ -296,6 +297,22 @@ impl FakeBroker {
                             });
                     create_topics::CreateTopicsResponse {
                         topics: topics.collect(),
+                        ..Default::default()
+                    }
+                })
+            }
+            ApiKey::DeleteRecords => {
+                respond(header, body, |_: delete_records::DeleteRecordsRequest| {
+                    let partition = delete_records::DeleteRecordsPartitionResult {
+                        error_code: code,
+                        ..Default::default()
+                    };
+                    let topic = delete_records::DeleteRecordsTopicResult {
+                        partitions: vec![partition],
+                        ..Default::default()
+                    };
+                    delete_records::DeleteRecordsResponse {
+                        topics: vec![topic],
                         ..Default::default()
                     }
                 })

@@ -164,6 +164,9 @@ impl Admin {
 
     /// Deletes a partition's records before the offset `before`, or all of them if it is `None`.
     /// Returns the new log start offset.
+    ///
+    /// It does not retry an error that the broker has returned, because the broker audits each
+    /// request as an operation of its own.
     #[env::boxed]
     pub async fn delete_records(
         &self,
@@ -185,22 +188,23 @@ impl Admin {
             }],
             timeout_ms: CHANGE_TIMEOUT_MS,
         };
-        self.send_with_retries(TargetNode::Node(leader.node), build_request, |response| {
-            let mut results = response
-                .topics
-                .into_iter()
-                .flat_map(|topic| topic.partitions);
-            let Some(result) = results.next() else {
-                return Err(missing_in_response::<DeleteRecordsRequest>(
-                    topic_partition.to_string(),
-                ));
-            };
-            check_error_code::<DeleteRecordsRequest>(result.error_code, None, || {
-                topic_partition.to_string()
-            })?;
-            Ok(Offset(result.low_watermark))
-        })
-        .await
+        let response = self
+            .send_with_retries(TargetNode::Node(leader.node), build_request, Ok)
+            .await?;
+
+        let mut results = response
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        let Some(result) = results.next() else {
+            return Err(missing_in_response::<DeleteRecordsRequest>(
+                topic_partition.to_string(),
+            ));
+        };
+        check_error_code::<DeleteRecordsRequest>(result.error_code, None, || {
+            topic_partition.to_string()
+        })?;
+        Ok(Offset(result.low_watermark))
     }
 }
 
@@ -216,5 +220,31 @@ fn fail_if_unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
             topic: name.to_owned(),
         }),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::{ApiKey, ErrorCode};
+
+    use crate::testing::{FakeBroker, InjectedFault};
+    use crate::{Admin, ClientOptions, Cluster, TopicPartition};
+
+    #[tokio::test]
+    async fn a_trim_that_the_broker_has_failed_is_not_sent_again() {
+        let broker = FakeBroker::start().await;
+        broker.create_topic("orders", 1);
+        let cluster = Cluster::connect(&broker.env, &broker.address, ClientOptions::default())
+            .await
+            .unwrap();
+        let fault = InjectedFault::ExecuteAndFail(ErrorCode::RequestTimedOut);
+        broker.fail_next(ApiKey::DeleteRecords, fault);
+
+        let admin = Admin::new(&cluster);
+        let partition = TopicPartition::new("orders", 0);
+        let error = admin.delete_records(&partition, None).await.unwrap_err();
+
+        assert_eq!(error.code(), Some(ErrorCode::RequestTimedOut));
+        assert_eq!(broker.count(ApiKey::DeleteRecords), 1);
     }
 }
