@@ -172,9 +172,10 @@ pub const RETRY_PREFIX: &str = "walser-retry.";
 pub const TRACE_TOPIC: &str = "walser-trace";
 
 /// The internal topics. A test compares this list with the broker's table of them.
-const INTERNAL_TOPICS: [&str; 7] = [
+const INTERNAL_TOPICS: [&str; 8] = [
     "__actors",
     "__consumer_offsets",
+    "__jetstream",
     "__mqtt_state",
     "__notify",
     "__schemas",

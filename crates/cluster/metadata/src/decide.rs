@@ -26,6 +26,7 @@ mod reconcile;
 pub(crate) mod recovery;
 mod replica_problems;
 mod restore;
+mod streams;
 mod tier_settings;
 mod tiers;
 mod topics;
@@ -323,9 +324,10 @@ pub fn decide(
             &mut draft, request, random,
         )),
         Operation::DeclareService(pattern, mode) => {
-            let validation = mode
-                .iter()
-                .try_for_each(|mode| image.services().check(pattern, mode));
+            let validation = mode.iter().try_for_each(|mode| {
+                image.services().check(pattern, mode)?;
+                streams::check_service(image, pattern, mode)
+            });
             if validation.is_ok() && image.services().get(pattern) != mode.as_ref() {
                 draft.append(vec![MetadataRecord::Declaration {
                     pattern: pattern.clone(),
@@ -333,6 +335,9 @@ pub fn decide(
                 }]);
             }
             Outcome::Noted(validation.map_err(checks::invalid_request))
+        }
+        Operation::DeclareStream { change, .. } => {
+            Outcome::Noted(streams::declare_stream(&mut draft, change, random))
         }
         Operation::ChangeCatalog(request) => {
             let changes = image
@@ -385,6 +390,7 @@ pub fn decide(
     match operation {
         Operation::CreateTopics { directories, .. }
         | Operation::CreatePartitions { directories, .. }
+        | Operation::DeclareStream { directories, .. }
         | Operation::ChangeTopology { directories, .. } => {
             directories::assign_directories(image, &mut records, directories.as_ref());
         }

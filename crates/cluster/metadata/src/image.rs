@@ -78,6 +78,7 @@ pub struct Image {
     pub(crate) policy: Arc<Policy>,
     pub(crate) topology: Arc<Topology>,
     pub(crate) declared_services: Arc<Services>,
+    pub(crate) streams: crate::streams::Streams,
     pub(crate) catalog: Arc<TemplateCatalog>,
     pub(crate) bucket_prefix: Option<Uuid>,
     pub(crate) backed_up_ms: Option<i64>,
@@ -552,6 +553,8 @@ impl Image {
                 mode: Some(mode.clone()),
             }
         }));
+        let streams = self.streams.values();
+        records.extend(streams.map(|stream| MetadataRecord::Stream(Box::new((**stream).clone()))));
         records
     }
 }

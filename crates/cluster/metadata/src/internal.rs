@@ -21,6 +21,8 @@ pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
 pub const SESSIONS_TOPIC: &str = "__mqtt_state";
 /// The states and the reminders of actors.
 pub const ACTORS_TOPIC: &str = "__actors";
+/// The consumers of JetStream's streams, and which messages they still have.
+pub const JETSTREAM_TOPIC: &str = "__jetstream";
 /// The consents and the notices of all users.
 pub const NOTIFY_TOPIC: &str = "__notify";
 /// The schema registry.
@@ -53,7 +55,7 @@ const LARGE_RECORDS: Setting = ("max.message.bytes", "50331648");
 const SMALL_SEGMENTS: Setting = ("segment.bytes", "67108864");
 
 /// All internal topics.
-pub static INTERNAL_TOPICS: [InternalTopic; 7] = [
+pub static INTERNAL_TOPICS: [InternalTopic; 8] = [
     InternalTopic {
         name: OFFSETS_TOPIC,
         description: "the offsets of all groups",
@@ -87,6 +89,12 @@ pub static INTERNAL_TOPICS: [InternalTopic; 7] = [
     InternalTopic {
         name: ACTORS_TOPIC,
         description: "the states of actors",
+        fixed_settings: &[COMPACTED, NO_UNCLEAN_ELECTION, LARGE_RECORDS],
+        default_settings: &[PRODUCER_COMPRESSION, SMALL_SEGMENTS],
+    },
+    InternalTopic {
+        name: JETSTREAM_TOPIC,
+        description: "the consumers and the removals of all streams",
         fixed_settings: &[COMPACTED, NO_UNCLEAN_ELECTION, LARGE_RECORDS],
         default_settings: &[PRODUCER_COMPRESSION, SMALL_SEGMENTS],
     },

@@ -46,6 +46,7 @@ pub mod round_trip;
 mod safety;
 mod shared_list;
 mod shared_settings;
+pub mod streams;
 mod tiers;
 mod topic_name;
 pub mod topology;

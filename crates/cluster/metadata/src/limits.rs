@@ -103,3 +103,6 @@ pub const MIRRORS_MAX: usize = 64;
 
 /// A slow replica stays in sync unless so many others are, and `min.insync.replicas`.
 pub const IN_SYNC_WITHOUT_DEMOTED_MIN: usize = 2;
+
+/// Streams of JetStream in a cluster. The subjects of a new one are compared with all others.
+pub const STREAMS_MAX: usize = 10_000;

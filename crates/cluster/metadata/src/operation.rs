@@ -250,6 +250,13 @@ pub enum Operation {
     AsUser(access::Login, Box<Operation>),
     /// The outcome that an operation would have. Nothing is written.
     DryRun(Box<Operation>),
+    /// Create a stream with its topic, or update one.
+    DeclareStream {
+        /// What is wanted.
+        change: Box<crate::streams::StreamChange>,
+        /// The log directories of the requesting node, for the topic of a new stream.
+        directories: Option<DirectoryLoads>,
+    },
 }
 
 /// What a node's data directory may have lost since the node last ran.

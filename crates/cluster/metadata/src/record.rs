@@ -340,6 +340,8 @@ pub enum MetadataRecord {
     },
     /// A user has added partitions to a topic.
     Growth(TopicId, crate::image::topic::PartitionIncrease),
+    /// A topic holds a stream of JetStream, with this declaration from now on.
+    Stream(Box<crate::streams::StreamDeclaration>),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -414,6 +416,7 @@ impl MetadataRecord {
             | MetadataRecord::MirroredTopic { .. }
             | MetadataRecord::MirroredPartition { .. }
             | MetadataRecord::Growth(..)
+            | MetadataRecord::Stream(_)
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }

@@ -297,6 +297,10 @@ impl Image {
             MetadataRecord::Declaration { pattern, mode } => {
                 Arc::make_mut(&mut self.declared_services).set(pattern, mode.clone());
             }
+            MetadataRecord::Stream(stream) => {
+                let name = self.topic_mut(stream.topic)?.name.clone();
+                self.streams.insert(name, Arc::new((**stream).clone()));
+            }
             MetadataRecord::Growth(topic, growth) => {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.partition_increases.push(*growth);
@@ -330,6 +334,7 @@ impl Image {
                     .remove(id)
                     .ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.topic_ids.remove(&*topic.name);
+                self.streams.remove(&*topic.name);
                 self.offsets_reused_ms.remove(&*topic.name);
                 self.remember_deleted_name(&topic);
                 if self.policy.acls().copy_sources().has_target(&topic.name) {

@@ -24,7 +24,7 @@ pub use partition::session::PartitionLookup;
 pub use partition::traffic::ClientTraffic;
 pub use partition::{
     AckError, AppendedBatches, LeadershipLost, LogSummary, Partition, PartitionAppendError,
-    PartitionId, Storage,
+    PartitionId, Storage, StreamOwner,
 };
 pub use replicator::{
     FollowerStream, OPEN_STREAM, Replicator, ReportReader, encode_response_header,

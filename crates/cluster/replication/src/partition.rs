@@ -42,6 +42,7 @@ pub(crate) mod session;
 mod status;
 mod stopping;
 mod straggler;
+mod stream;
 mod tiers;
 pub(crate) mod traffic;
 mod transactions;
@@ -69,6 +70,7 @@ pub(crate) use self::following::{FetchOutcome, NextFetch};
 pub use self::log_start::LeadershipLost;
 pub use self::range_cache::{CountedRange, RangeCache};
 pub use self::safety::LogSummary;
+pub use self::stream::StreamOwner;
 
 /// Identifies a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -105,6 +107,9 @@ pub struct Partition {
     config: ArcSwap<LogConfig>,
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
+    /// The topic holds a stream, so appends and reads need its owner.
+    is_stream: AtomicBool,
+    stream_owner: Mutex<Option<Box<stream::AttachedOwner>>>,
     range_cache: Mutex<Option<Box<RangeCache>>>,
     log: ArcSwapOption<Log>,
     open_state: Mutex<OpenState>,
@@ -319,6 +324,8 @@ impl Partition {
 
         let partition = Arc::new(Partition {
             delays_delivery: AtomicBool::new(delays_delivery),
+            is_stream: AtomicBool::new(false),
+            stream_owner: Mutex::default(),
             range_cache: Mutex::default(),
             config: ArcSwap::new(config),
             context: context.clone(),

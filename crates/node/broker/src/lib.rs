@@ -49,8 +49,8 @@ pub use waiting::NodeInStartup;
 pub use drivers::delay::{Delays, PendingMessageError};
 pub use drivers::{Drivers, claims, coordinator, groups, queues, transactions};
 pub use log::{
-    AppendError, DiskWait, FirstBatch, LogDir, LogError, LogSlice, ProducedBatch, ProducerEntry,
-    Region, RejectedRecord, TransactionMarker,
+    AppendError, DiskWait, FirstBatch, LogDir, LogError, LogSlice, OffsetSet, ProducedBatch,
+    ProducerEntry, Region, RejectedRecord, TransactionMarker,
 };
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
@@ -59,7 +59,7 @@ pub use metadata::{
     PartitionAtEpoch, PartitionImage, PlacementMode, QuorumStatus, SecurityProtocol, ServiceState,
     TopicId, TopicImage, check_topic_name,
 };
-pub use metadata::{internal, mirrors, topology};
+pub use metadata::{internal, mirrors, streams, topology};
 pub use replicas::conditional::ConditionalAppendError;
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{LogDirMove, LogDirMoveError};
@@ -77,6 +77,6 @@ pub use replicas::{
 pub use replication::{
     AppendedBatches, ClientTraffic, FollowerBatches, FollowerFetchError, FollowerResponse,
     FollowerStream, OPEN_STREAM, Partition, PartitionAppendError, ReplicaPosition, Storage,
-    encode_response_header,
+    StreamOwner, encode_response_header,
 };
 pub use {access, activity, bucket, config, security};

@@ -370,6 +370,14 @@ impl MetadataApplier {
             partition_image,
             context,
         );
+        let image = self.node.image();
+        if image
+            .streams()
+            .get(&topic.name)
+            .is_some_and(|stream| stream.topic == topic.id)
+        {
+            partition.mark_as_stream();
+        }
         partition.set_min_in_sync(config.min_in_sync(topic.replication_factor(index)));
         partition.set_reassigning(topic.reassignments.contains_key(&index));
         partition.set_sync_replicas(config.sync_replicas);

@@ -145,7 +145,25 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
     ) -> Result<RecordWindow, PartitionReadError> {
-        self.read_entries_with_timeout(partition, from, isolation, DOWNLOAD_TIMEOUT)
+        let read = WindowRead::at(from, isolation);
+        self.read_window(partition, read, Offset(i64::MAX), DOWNLOAD_TIMEOUT)
+            .await
+    }
+
+    /// Reads the first records of some `offsets` as they are stored, for the owner of a stream. It
+    /// takes about `bytes_max` of the log, and at least one batch. The window may cover later
+    /// offsets, but has no entries for those.
+    pub async fn read_stored_entries(
+        &self,
+        partition: &Arc<Partition>,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<RecordWindow, PartitionReadError> {
+        let read = WindowRead {
+            bytes_max,
+            ..WindowRead::at(offsets.start, Isolation::Stored)
+        };
+        self.read_window(partition, read, offsets.end, DOWNLOAD_TIMEOUT)
             .await
     }
 
@@ -158,39 +176,35 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
     ) -> Result<RecordWindow, PartitionReadError> {
-        self.read_entries_with_timeout(partition, from, isolation, Duration::ZERO)
+        let read = WindowRead::at(from, isolation);
+        self.read_window(partition, read, Offset(i64::MAX), Duration::ZERO)
             .await
     }
 
-    /// Reads some decoded records from `from` on: from memory if possible, else on a thread that
-    /// may wait for the disk. Waits up to `download_timeout` for tiered storage. Skips damaged
-    /// records that no replica can repair.
-    async fn read_entries_with_timeout(
+    /// Reads some decoded records below `end`: from memory if possible, else on a thread that may
+    /// wait for the disk. Waits up to `download_timeout` for tiered storage. Skips damaged records
+    /// that no replica can repair.
+    async fn read_window(
         &self,
         partition: &Arc<Partition>,
-        from: Offset,
-        isolation: Isolation,
+        read: WindowRead,
+        end: Offset,
         download_timeout: Duration,
     ) -> Result<RecordWindow, PartitionReadError> {
-        let read = WindowRead {
-            from,
-            bytes_max: WINDOW_READ_BYTES,
-            isolation,
-            wait: DiskWait::Never,
-        };
-        let result = match read.run(&self.downloads, partition, |_, _| true) {
+        let result = match read.run(&self.downloads, partition, |offset, _| offset < end) {
             Err(PartitionReadError::NotInMemory) => {
                 let downloads = self.downloads.clone();
                 let partition = partition.clone();
                 read_with_download(&self.cold_reads, download_timeout, move || {
                     let wait = DiskWait::Allowed;
-                    WindowRead { wait, ..read }.run(&downloads, &partition, |_, _| true)
+                    let read = WindowRead { wait, ..read };
+                    read.run(&downloads, &partition, |offset, _| offset < end)
                 })
                 .await
             }
             other => other,
         };
-        self.skip_if_lost(partition, from, result).await
+        self.skip_if_lost(partition, read.from, result).await
     }
 
     /// Replaces the `result` of a read at `from` by a gap, if it has met damaged records that no
@@ -267,6 +281,16 @@ pub(crate) struct WindowRead {
 }
 
 impl WindowRead {
+    /// A read of the usual size that does not wait for the disk.
+    fn at(from: Offset, isolation: Isolation) -> WindowRead {
+        WindowRead {
+            from,
+            bytes_max: WINDOW_READ_BYTES,
+            isolation,
+            wait: DiskWait::Never,
+        }
+    }
+
     /// Reads and decodes some records, without transaction markers and aborted records, and keeps
     /// those for which `is_selected` is true. Offsets below the log start count as a gap. With
     /// [`DiskWait::Never`], fails with `NotInMemory` rather than read the disk or decompress.

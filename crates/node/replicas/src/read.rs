@@ -8,7 +8,7 @@ pub use archive::RemoteLogCache;
 use archive::RemoteObject;
 use bytes::Bytes;
 pub use coordinators::delay::has_hidden_records;
-use log::{AbortedTransaction, DiskWait, FirstBatch, Log, LogSlice, ReadError, Region};
+use log::{AbortedTransaction, DiskWait, FirstBatch, Log, LogSlice, OffsetSet, ReadError, Region};
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::Notify;
@@ -17,7 +17,7 @@ use crate::error::{PartitionError, PartitionReadError};
 use crate::tiers;
 pub use crate::tiers::reads::{DOWNLOAD_TIMEOUT, read_with_download};
 pub use crate::visible::is_aborted;
-use crate::visible::{self, VisibleSlice};
+use crate::visible::{self, HiddenRecords, VisibleSlice};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
 pub const STORED_ISOLATION_LEVEL: i8 = 87;
@@ -227,7 +227,7 @@ pub fn read_for_consumer(
         } else {
             let (slice, remote_object) = reader.read_raw(offset, bytes_max)?;
             if reader
-                .aborted_to_hide(&slice, remote_object.as_deref())?
+                .hidden_in(&slice, remote_object.as_deref())?
                 .is_empty()
             {
                 (VisibleSlice::from_slice(slice), remote_object)
@@ -332,9 +332,9 @@ impl PartitionRead<'_> {
     }
 
     /// Reads batches without the records that consumers must not see: delayed ones that still wait,
-    /// and those of the broker's own aborted transactions. If all are hidden, the result is a
-    /// stand-in, which is a marker that moves the consumer past them. Also returns the object in
-    /// tiered storage, if the batches come from there.
+    /// those of the broker's own aborted transactions, and those that a stream has removed. If all
+    /// are hidden, the result is a stand-in, which is a marker that moves the consumer past them.
+    /// Also returns the object in tiered storage, if the batches come from there.
     fn read_visible(
         &self,
         from: Offset,
@@ -362,7 +362,7 @@ impl PartitionRead<'_> {
 
         let bytes_max = self.bytes_max.min(visible::READ_BYTES_MAX);
         let (slice, remote_object) = self.read_raw(start, bytes_max)?;
-        let find_aborted = |slice: &LogSlice| self.aborted_to_hide(slice, remote_object.as_deref());
+        let find_hidden = |slice: &LogSlice| self.hidden_in(slice, remote_object.as_deref());
         let read_next = |offset| {
             remote_object
                 .is_none()
@@ -373,13 +373,33 @@ impl PartitionRead<'_> {
                 })
                 .flatten()
         };
-        let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;
+        let visible_slice = visible::remove_hidden_records(slice, start, find_hidden, read_next)?;
         if visible_slice.is_stand_in && is_consumer {
             self.partition.with_range_cache(epoch, |spans| {
                 spans.insert_hidden_run(from..visible_slice.slice.next_offset);
             });
         }
         Ok((visible_slice, remote_object))
+    }
+
+    /// What a consumer must not get of a slice, beside delayed records.
+    fn hidden_in(
+        &self,
+        slice: &LogSlice,
+        remote_object: Option<&RemoteObject>,
+    ) -> Result<HiddenRecords, PartitionReadError> {
+        let removed = if self.partition.is_stream() && self.isolation != Isolation::Stored {
+            let owner = self.partition.stream_owner();
+            let offsets = slice.start_offset..slice.next_offset;
+            let removed = owner.and_then(|(_, owner)| owner.removed_among(offsets));
+            removed.ok_or(PartitionError::NotLeader)?
+        } else {
+            OffsetSet::new()
+        };
+        Ok(HiddenRecords {
+            aborted: self.aborted_to_hide(slice, remote_object)?,
+            removed,
+        })
     }
 
     /// The broker's own aborted transactions in a slice, for a `read_uncommitted` client, which

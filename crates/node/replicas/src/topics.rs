@@ -22,9 +22,12 @@ use config::{
 };
 
 pub use metadata::internal::{
-    ACTORS_TOPIC, NOTIFY_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC, SESSIONS_TOPIC, SHARE_STATE_TOPIC,
-    TRANSACTION_STATE_TOPIC,
+    ACTORS_TOPIC, JETSTREAM_TOPIC, NOTIFY_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC, SESSIONS_TOPIC,
+    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
 };
+
+/// The partitions of [`JETSTREAM_TOPIC`], over which the streams spread their checkpoints.
+const JETSTREAM_PARTITIONS: i32 = 8;
 
 /// Whether a topic belongs to the broker, by its name as in Kafka.
 #[must_use]
@@ -140,6 +143,20 @@ impl Replicas {
         merge_results(local_results, controller_results)
     }
 
+    /// Creates a stream of JetStream with its topic, or updates one.
+    #[env::boxed]
+    pub async fn declare_stream(
+        &self,
+        change: metadata::streams::StreamChange,
+        mode: &SubmitMode,
+    ) -> Result<(), TopicError> {
+        let operation = Operation::DeclareStream {
+            change: Box::new(change),
+            directories: self.log_dirs.directory_loads(),
+        };
+        Ok(self.node.submit_update(mode.wrap(operation)).await??)
+    }
+
     /// Checks that a topic name is valid and not taken. That comes before the check of the
     /// settings, because a client that creates a topic to make sure that it exists looks for this
     /// error alone.
@@ -190,6 +207,7 @@ impl Replicas {
             SHARE_STATE_TOPIC => state_topic_settings(config.share_state_topic),
             SESSIONS_TOPIC => (config.mqtt.state_partitions, Vec::new()),
             ACTORS_TOPIC => (config.nats.actor_partitions, Vec::new()),
+            JETSTREAM_TOPIC => (JETSTREAM_PARTITIONS, Vec::new()),
             NOTIFY_TOPIC => (config.notify.partitions, Vec::new()),
             SCHEMAS_TOPIC => (1, Vec::new()),
             _ => {

@@ -1,9 +1,10 @@
 //! Removes hidden records from what a consumer is about to get.
 
 use coordinators::delay::{
-    BatchRewriteError, build_placeholder_batch, has_hidden_records, strip_hidden_records,
+    BatchRewriteError, build_placeholder_batch, filter_records, has_hidden_records,
+    strip_hidden_records,
 };
-use log::{AbortedTransaction, LogSlice, Region};
+use log::{AbortedTransaction, LogSlice, OffsetSet, Region};
 use records::{Batch, BatchHeader, Offset, batches};
 
 use crate::error::PartitionReadError;
@@ -33,9 +34,23 @@ impl VisibleSlice {
     }
 }
 
+/// The records of a slice that are hidden without saying so themselves.
+pub(crate) struct HiddenRecords {
+    /// Sorted for [`is_aborted`].
+    pub aborted: Vec<AbortedTransaction>,
+    /// The messages that a stream has removed.
+    pub removed: OffsetSet,
+}
+
+impl HiddenRecords {
+    pub fn is_empty(&self) -> bool {
+        self.aborted.is_empty() && self.removed.is_empty()
+    }
+}
+
 /// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is
 /// *hidden* if it is in the log but not for consumers, such as a delayed message that waits for its
-/// time. The batches of the transactions that `find_aborted` finds in a slice are removed too.
+/// time. The records that `find_hidden` finds in a slice are removed too.
 ///
 /// While all records so far are hidden, `read_next` supplies the slice at the next offset. The
 /// result has the first visible records. If none are found, it has a
@@ -44,7 +59,7 @@ impl VisibleSlice {
 pub(crate) fn remove_hidden_records(
     mut slice: LogSlice,
     from: Offset,
-    find_aborted: impl Fn(&LogSlice) -> Result<Vec<AbortedTransaction>, PartitionReadError>,
+    find_hidden: impl Fn(&LogSlice) -> Result<HiddenRecords, PartitionReadError>,
     read_next: impl Fn(Offset) -> Option<LogSlice>,
 ) -> Result<VisibleSlice, PartitionReadError> {
     let damage_error =
@@ -54,8 +69,8 @@ pub(crate) fn remove_hidden_records(
         let batch_bytes = slice
             .load()
             .map_err(|error| PartitionReadError::Storage(error.to_string()))?;
-        let aborted = find_aborted(&slice)?;
-        if aborted.is_empty()
+        let hidden = find_hidden(&slice)?;
+        if hidden.is_empty()
             && batches(&batch_bytes)
                 .all(|batch| batch.is_ok_and(|batch| !has_hidden_records(&batch.header)))
         {
@@ -63,7 +78,7 @@ pub(crate) fn remove_hidden_records(
         }
 
         let copy_result =
-            batches(&batch_bytes).try_for_each(|batch| output.add_batch(&batch?, from, &aborted));
+            batches(&batch_bytes).try_for_each(|batch| output.add_batch(&batch?, from, &hidden));
         if let Some((start, next)) = output.offsets {
             // The next read reports damage after these records.
             return Ok(VisibleSlice::from_slice(slice_from_bytes(
@@ -112,14 +127,14 @@ struct VisibleBatches {
 }
 
 impl VisibleBatches {
-    /// Appends a copy of `batch` without the records that consumers must not see: all of them if it
-    /// belongs to an `aborted` transaction, and otherwise the delayed ones that still wait. `from`
-    /// is the fetch offset. Does nothing once the limit on decompressed bytes is reached.
+    /// Appends a copy of `batch` without the records that consumers must not see: the `hidden`
+    /// ones, and the delayed ones that still wait. `from` is the fetch offset. Does nothing once the
+    /// limit on decompressed bytes is reached.
     fn add_batch(
         &mut self,
         batch: &Batch<'_>,
         from: Offset,
-        aborted: &[AbortedTransaction],
+        hidden: &HiddenRecords,
     ) -> Result<(), BatchRewriteError> {
         if self.decompressed_bytes >= DECOMPRESSED_BYTES_MAX {
             return Ok(());
@@ -127,10 +142,22 @@ impl VisibleBatches {
 
         let header = batch.header;
         let len_before = self.bytes.len();
-        if !header.attributes.is_control() && is_aborted(&header, aborted) {
+        let has_removed_records = !header.attributes.is_control()
+            && hidden
+                .removed
+                .overlaps(&(header.base_offset..header.next_offset()));
+        if !header.attributes.is_control() && is_aborted(&header, &hidden.aborted) {
             self.decompressed_bytes += batch.bytes.len();
-        } else if has_hidden_records(&header) {
-            let (bytes, decompressed_bytes) = strip_hidden_records(batch, from)?;
+        } else if has_hidden_records(&header) || has_removed_records {
+            // A stream has no delayed records.
+            let (bytes, decompressed_bytes) = if has_removed_records {
+                filter_records(batch, from, |record| {
+                    let offset = header.base_offset.plus(record.offset_delta.into());
+                    !hidden.removed.contains(&offset)
+                })?
+            } else {
+                strip_hidden_records(batch, from)?
+            };
             self.bytes.extend_from_slice(&bytes);
             self.decompressed_bytes += decompressed_bytes.max(batch.bytes.len());
         } else {

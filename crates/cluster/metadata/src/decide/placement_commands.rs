@@ -253,7 +253,7 @@ pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> 
 
 /// The records that set a topic's replication factor, which the balancer then carries out. Rejects
 /// a factor above the number of brokers or below `min.insync.replicas`.
-fn set_replication_factor(
+pub(super) fn set_replication_factor(
     DecisionContext { image, defaults }: DecisionContext<'_>,
     name: &str,
     factor: u16,

@@ -128,6 +128,8 @@ fn rewrite_for_single_node(
 
         records.extend(topic.mirror_records());
         records.extend(topic.partition_increase_records());
+        let stream = backup_image.streams().get(&topic.name);
+        records.extend(stream.map(|stream| MetadataRecord::Stream(Box::new((**stream).clone()))));
         groups.push(records);
     }
 

@@ -195,6 +195,11 @@ pub(super) fn create_partitions(
             });
         }
 
+        if image.streams().contains_key(&topic.name) {
+            let reason = format!("The topic {} holds a stream, which has one partition.", request.name);
+            return Err(ControllerError::InvalidPartitions { reason });
+        }
+
         if topic.is_read_only() && matches!(requester, PartitionRequester::User { .. }) {
             let reason = format!(
                 "The topic {} is a mirror, and gets its partitions from its source.",

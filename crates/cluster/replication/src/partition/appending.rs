@@ -19,7 +19,7 @@ impl Partition {
         origin: AppendOrigin,
         min_isr_size: usize,
     ) -> Result<AppendedBatches, PartitionAppendError> {
-        self.append_with(min_isr_size, |log, epoch| {
+        self.append_batches(batches, min_isr_size, |log, epoch| {
             log.append_as_leader(batches, epoch, origin)
         })
     }
@@ -34,8 +34,37 @@ impl Partition {
         append_options: AppendOptions<'_>,
         min_isr_size: usize,
     ) -> Result<AppendedBatches, PartitionAppendError> {
-        self.append_with(min_isr_size, |log, epoch| {
+        self.append_batches(batches, min_isr_size, |log, epoch| {
             log.append_from_client(batches, epoch, origin, append_options)
+        })
+    }
+
+    /// Runs `write`, which appends `batches`. The partition of a stream asks its owner first.
+    fn append_batches(
+        self: &Arc<Partition>,
+        batches: &[u8],
+        min_isr_size: usize,
+        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
+    ) -> Result<AppendedBatches, PartitionAppendError> {
+        if self.is_stream() {
+            return self.append_through_owner(batches, min_isr_size, write);
+        }
+        self.append_with(min_isr_size, write)
+    }
+
+    /// Like [`Partition::append_with`], if the leader epoch is still `epoch`.
+    pub(super) fn append_in_epoch(
+        self: &Arc<Partition>,
+        epoch: LeaderEpoch,
+        min_isr_size: usize,
+        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
+    ) -> Result<AppendedBatches, PartitionAppendError> {
+        self.append_with(min_isr_size, |log, latest| {
+            if latest == epoch {
+                write(log, epoch)
+            } else {
+                Err(AppendError::StaleLeaderEpoch { epoch, latest })
+            }
         })
     }
 

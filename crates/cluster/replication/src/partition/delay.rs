@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{AppendError, AppendOrigin};
+use log::AppendOrigin;
 use records::{LeaderEpoch, Timestamp};
 
 use super::{AppendedBatches, Partition, PartitionAppendError};
@@ -42,15 +42,8 @@ impl Partition {
         epoch: LeaderEpoch,
     ) -> Result<AppendedBatches, PartitionAppendError> {
         // With a minimum ISR size of 0, the append succeeds however few replicas are in sync.
-        self.append_with(0, |log, current_epoch| {
-            if current_epoch == epoch {
-                log.append_as_leader(batch, epoch, AppendOrigin::Delay)
-            } else {
-                Err(AppendError::StaleLeaderEpoch {
-                    epoch,
-                    latest: current_epoch,
-                })
-            }
+        self.append_in_epoch(epoch, 0, |log, epoch| {
+            log.append_as_leader(batch, epoch, AppendOrigin::Delay)
         })
     }
 }

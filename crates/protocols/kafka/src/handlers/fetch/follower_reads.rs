@@ -52,7 +52,8 @@ pub(super) fn preferred_read_replica(
             .is_some_and(|registration| registration.rack.as_deref() == Some(rack))
     };
     let in_sync = &image.topic_by_id(topic.id)?.partition(partition_index)?.isr;
-    if is_in_rack(broker.node_id()) {
+    // Only the leader of a stream knows which of its messages are removed.
+    if is_in_rack(broker.node_id()) || image.streams().contains_key(&topic.name) {
         return None;
     }
     in_sync
