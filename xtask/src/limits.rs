@@ -95,6 +95,12 @@ const TABLES: &[Table] = &[
         shared_files: &[],
     },
     Table {
+        title: "JetStream",
+        peer: Some("nats-server"),
+        protocol_file: Some("crates/protocols/nats/streams/src/limits.rs"),
+        shared_files: &[],
+    },
+    Table {
         title: "Actors",
         peer: None,
         protocol_file: Some("crates/protocols/nats/actors/src/limits.rs"),

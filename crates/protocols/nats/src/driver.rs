@@ -13,6 +13,7 @@ pub(crate) mod group_feeds;
 pub(crate) mod group_progress;
 pub(crate) mod inboxes;
 pub(crate) mod inspect;
+pub(crate) mod jetstream;
 pub(crate) mod mesh;
 pub(crate) mod node_requests;
 pub(crate) mod router;

@@ -1,14 +1,15 @@
-//! The core protocol of NATS over TCP, TLS and WebSocket, and the services and actors on top of it.
+//! The core protocol of NATS over TCP, TLS and WebSocket, and JetStream, services and actors on top.
 //!
 //! `connection` owns the handshake, pings and unsent bytes, and reads lines with
 //! [`subjects::codec`]. A `session` checks what a client publishes and subscribes to. The `driver`
-//! runs on every node, and routes. The crate `actors` is their state machine.
-//! docs/design/services.md has the reasons.
+//! runs on every node, and routes. `jetstream` answers the API of streams. The crates `actors` and
+//! `streams` are the state machines. docs/design/services.md and jetstream.md have the reasons.
 
 pub mod admin;
 mod agent;
 mod connection;
 mod driver;
+mod jetstream;
 mod limits;
 mod metrics;
 mod record;
@@ -42,6 +43,7 @@ pub fn attach(gateway: &Gateway) {
     internal_client.spawn(router.clone().run_maintenance());
     internal_client.spawn(router.clone().serve_actors());
     router.serve_group_feeds();
+    router.start_jetstream();
     driver::state::serve_state_requests(internal_client);
     gateway.attach_extension(&router);
     insight::register_protocol(gateway, Arc::new(driver::inspect::SubjectInspector(router)));

@@ -75,3 +75,20 @@ pub(crate) const INSTANCES_MAX: usize = 1_000;
 /// Time that service instances have to respond to a listing request.
 /// nats-server: has no such list.
 pub(crate) const INSTANCES_WAIT: Duration = Duration::from_millis(300);
+
+/// How long a request of JetStream's API waits for the leader of its stream.
+/// nats-server: does not answer without a leader.
+pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(8);
+/// The pause before a request asks the leader of its stream again.
+pub(crate) const API_RETRY_PAUSE: Duration = Duration::from_millis(10); // internal
+/// The requests of JetStream's API that one connection can have in flight. Beyond it, the connection is not read.
+pub(crate) const API_REQUESTS_MAX: usize = 1_024; // internal
+/// The pulls and acknowledgements that wait while a stream is loaded.
+pub(crate) const DEFERRED_REQUESTS_MAX: usize = 10_000; // internal
+/// Time until the deliveries and the unconfirmed acknowledgements of a JetStream consumer are stored. A failover repeats the later ones.
+/// nats-server: 2 minutes until they are synced.
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_millis(100);
+/// Time until a checkpoint lets the log drop the messages that a limit has removed.
+pub(crate) const REMOVAL_DELAY: Duration = Duration::from_secs(2); // internal
+/// The shortest time between two trims of a stream's log.
+pub(crate) const RECLAIM_PERIOD: Duration = Duration::from_secs(1); // internal

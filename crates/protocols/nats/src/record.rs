@@ -1,4 +1,4 @@
-//! A stored event as a record, and any record as an event.
+//! A stored event or a message of a stream as a record, and any record as such a message.
 //!
 //! The key is the subject, and the value is the payload. Headers stay headers.
 
@@ -9,6 +9,7 @@ use messages::{
     CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved_header, protocol_neutral_headers,
 };
 use records::{BatchBuilder, Record, Timestamp};
+use streams::Publication;
 use subjects::Message;
 use subjects::headers::{self, HeaderBlockBuilder};
 
@@ -19,13 +20,77 @@ const NATS_CONTENT_TYPE: &str = "Content-Type";
 /// A Kafka producer can put any id into a header.
 const ID_BYTES_MAX: usize = 255;
 
+/// What becomes of the header `Content-Type` in another case.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// It is the content type, and comes back as `Content-Type`.
+    Normalized,
+    /// It is an ordinary header, because a stream returns its messages as they were published.
+    Kept,
+}
+
+/// A record as a message of a stream.
+pub(crate) struct StreamRecord<'a> {
+    /// Its key if that is a subject, and else the stream's name.
+    pub subject: &'a str,
+    /// The headers that NATS can carry.
+    pub headers: Vec<u8>,
+    pub payload: &'a [u8],
+}
+
+impl<'a> StreamRecord<'a> {
+    pub fn new(stream_name: &'a str, record: &Record<'a>) -> StreamRecord<'a> {
+        let key = record.key.and_then(|key| str::from_utf8(key).ok());
+        // A filter cannot select the subjects of inboxes.
+        let subject =
+            key.filter(|key| subjects::is_valid_subject(key) && subjects::matches(">", key));
+        let block = nats_headers(record)
+            .fold(HeaderBlockBuilder::default(), |block, (name, value)| {
+                block.with(name, value)
+            });
+        StreamRecord {
+            subject: subject.unwrap_or(stream_name),
+            headers: block.finish(),
+            payload: record.value.unwrap_or_default(),
+        }
+    }
+
+    pub fn publication(&self) -> Publication<'_> {
+        Publication {
+            subject: self.subject,
+            headers: &self.headers,
+            payload_len: self.payload.len(),
+        }
+    }
+}
+
+/// The headers of a record under their names in NATS, without the broker's.
+fn nats_headers<'a>(record: &Record<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
+    protocol_neutral_headers(record).filter_map(|(name, value)| {
+        let name = match str::from_utf8(name).ok()? {
+            CONTENT_TYPE => NATS_CONTENT_TYPE,
+            name => name.strip_prefix(ESCAPE_PREFIX).unwrap_or(name),
+        };
+        (!headers::is_reserved(name.as_bytes())).then_some((name, value.unwrap_or_default()))
+    })
+}
+
 /// Adds a NATS message to a batch as a Kafka record, with its subject as the key. It leaves out the
 /// broker's headers, and escapes those that mean something to other protocols.
-pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
+pub(crate) fn append_message(
+    batch: &mut BatchBuilder,
+    now: Timestamp,
+    message: &Message<'_>,
+    spelling: Spelling,
+) {
+    let is_content_type = |name: &str| match spelling {
+        Spelling::Normalized => name.eq_ignore_ascii_case(CONTENT_TYPE),
+        Spelling::Kept => name == NATS_CONTENT_TYPE,
+    };
     let converted =
         headers::entries(message.headers).filter(|(name, _)| !headers::is_reserved(name));
     let converted = converted.filter_map(|(name, value)| match str::from_utf8(name).ok()? {
-        name if name.eq_ignore_ascii_case(CONTENT_TYPE) => Some((CONTENT_TYPE.into(), value)),
+        name if is_content_type(name) => Some((CONTENT_TYPE.into(), value)),
         name @ (CORRELATION_ID | REPLY_TO) => Some((name.into(), value)),
         name if is_reserved_header(name) || name.starts_with(ESCAPE_PREFIX) => {
             Some(([ESCAPE_PREFIX, name].concat().into(), value))
@@ -85,16 +150,10 @@ pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: 
         .with(headers::OFFSET, offset.to_string())
         .with(headers::ID, &id[..id.floor_char_boundary(ID_BYTES_MAX)]);
     let mut bytes_left = FOREIGN_HEADERS_BYTES_MAX;
-    let carried = protocol_neutral_headers(record).filter_map(|(name, value)| {
-        let name = str::from_utf8(name).ok()?;
-        let value = str::from_utf8(value.unwrap_or_default()).ok()?;
-        let nats_name = if name == CONTENT_TYPE {
-            NATS_CONTENT_TYPE
-        } else {
-            name.strip_prefix(ESCAPE_PREFIX).unwrap_or(name)
-        };
+    let carried = nats_headers(record).filter_map(|(name, value)| {
+        let value = str::from_utf8(value).ok()?;
         bytes_left = bytes_left.checked_sub(name.len() + value.len())?;
-        (!headers::is_reserved(nats_name.as_bytes())).then_some((nats_name, value))
+        Some((name, value))
     });
     carried
         .fold(block, |block, (name, value)| block.with(name, value))
@@ -145,6 +204,7 @@ mod tests {
                 headers: headers.as_bytes(),
                 ..Message::default()
             },
+            Spelling::Normalized,
         );
 
         let bytes = batch.build().unwrap();

@@ -3,6 +3,7 @@
 //! No operation waits. Where the connection must not go on at once, it gets a [`Pause`].
 
 pub(crate) mod connectionless;
+mod jetstream;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,15 +16,16 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
+use streams::Endpoint;
 use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Mode, Per};
 use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
 
 use crate::agent::NatsAgent;
-use crate::driver::append_queue::{AppendQueue, PendingEvent};
+use crate::driver::append_queue::{AppendQueue, Destination, PendingEvent};
 use crate::driver::clients::{ClientState, OperationError, Subscription, Turns};
 use crate::driver::router::SubjectRouter;
-use crate::driver::routing::{Audience, callback_subjects};
+use crate::driver::routing::{Address, Audience, callback_subjects};
 use crate::driver::signal::Identity;
 use crate::driver::sink::{DeliveryBatch, MessageSink};
 use crate::driver::table::RoutingTable;
@@ -34,8 +36,6 @@ use crate::metrics::{DropReason, PUBLISHED};
 /// responses to its pings.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Clients ask JetStream under this prefix, and report "no responders" as its absence.
-const JETSTREAM_API_PREFIX: &str = "$JS.API.";
 /// Requests to the broker itself begin with this.
 pub(crate) const BROKER_API_PREFIX: &str = "$WALSER.";
 
@@ -60,6 +60,10 @@ pub struct Client {
     has_unflushed_subscriptions: bool,
     /// Its events that wait to be stored in topics.
     append_queue: Option<Arc<AppendQueue>>,
+    /// Whether it has sent a stream a message without a reply subject since its last request.
+    has_blind_publishes: bool,
+    /// Each of its requests to JetStream holds a clone while it runs.
+    api_requests: Arc<()>,
 }
 
 /// What a connection has published in the current delivery batch.
@@ -102,6 +106,8 @@ impl NatsAgent {
             published: Published::default(),
             has_unflushed_subscriptions: false,
             append_queue: None,
+            has_blind_publishes: false,
+            api_requests: Arc::default(),
         })
     }
 }
@@ -115,7 +121,7 @@ impl Client {
 
     /// Checks and routes a published message. Depending on the service that its subject belongs to,
     /// it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor
-    /// (`Keyed`). Subscribers are woken by [`Client::end_batch`].
+    /// (`Keyed`). A stream stores it too. Subscribers are woken by [`Client::end_batch`].
     ///
     /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has
     /// to await before its next operation.
@@ -123,18 +129,22 @@ impl Client {
         &mut self,
         message: Message<'_>,
     ) -> std::result::Result<Option<Pause>, OperationError> {
+        self.published.messages += 1;
+        self.published.bytes += message.size();
+        if let Some(endpoint) = Endpoint::parse(message.subject) {
+            return self.call_jetstream(&endpoint, message);
+        }
+
         let Client {
             agent,
             state: client,
             batch,
-            published,
             append_queue,
+            has_blind_publishes,
             ..
         } = self;
         let Message { subject, reply, .. } = message;
         let router = &agent.router;
-        published.messages += 1;
-        published.bytes += message.size();
 
         // This is a worker's response to an actor call or a timer tick.
         if subject.starts_with(CALL_RESULT_PREFIX) {
@@ -169,9 +179,8 @@ impl Client {
             return Ok(None);
         }
 
-        // Clients take "no responders" to mean that there is no JetStream. Only the broker may send
-        // notices.
-        if subject.starts_with(JETSTREAM_API_PREFIX) || subject.starts_with(ACTOR_NOTICE_PREFIX) {
+        // Only the broker may send notices.
+        if subject.starts_with(ACTOR_NOTICE_PREFIX) {
             reply_status(&table, headers::NO_RESPONDERS, batch);
             return Ok(None);
         }
@@ -188,11 +197,34 @@ impl Client {
                 .inspect_err(|_| DropReason::Denied.record())?;
         }
 
+        let mut store = |destination: Destination| {
+            broker::activity::record_topic_write(destination.topic());
+            let append_queue = append_queue.get_or_insert_with(|| {
+                Arc::new(AppendQueue::new(
+                    agent.clone(),
+                    Arc::downgrade(&client.sink),
+                ))
+            });
+            append_queue.push(PendingEvent {
+                destination,
+                message: message.to_owned_message(),
+            });
+        };
+
         match service {
             None if subject.starts_with(BROKER_API_PREFIX) => {
                 return Ok(Some(
                     agent.handle_broker_request(message.to_owned_message()),
                 ));
+            }
+            None if let Some(stream) = table.streams.find(subject) => {
+                let address = Address {
+                    target: subject,
+                    topic: &stream.name,
+                };
+                router.route_to(&table, address, message, Audience::All(Some(client)), batch);
+                *has_blind_publishes |= reply.is_empty() || !stream.acknowledges;
+                store(Destination::Stream(stream.clone()));
             }
             None => {
                 let is_received = router.route(&table, message, Audience::All(Some(client)), batch);
@@ -217,20 +249,10 @@ impl Client {
                     reply_status(&table, headers::NO_RESPONDERS, batch);
                 }
             }
-            Some((pattern, Mode::Bound(topic))) => {
-                broker::activity::record_topic_write(topic);
-                let append_queue = append_queue.get_or_insert_with(|| {
-                    Arc::new(AppendQueue::new(
-                        agent.clone(),
-                        Arc::downgrade(&client.sink),
-                    ))
-                });
-                append_queue.push(PendingEvent {
-                    pattern: pattern.clone(),
-                    topic: topic.clone(),
-                    message: message.to_owned_message(),
-                });
-            }
+            Some((pattern, Mode::Bound(topic))) => store(Destination::Service {
+                pattern: pattern.clone(),
+                topic: topic.clone(),
+            }),
             Some((pattern, Mode::Keyed(options))) => {
                 let caller = router.local_peer(client.id);
                 let Some(actor) = ActorId::for_call(pattern, options.per, subject, caller) else {
@@ -486,42 +508,19 @@ fn authorize_publish(
     service: Option<(&Arc<str>, &Mode)>,
 ) -> std::result::Result<(), OperationError> {
     let Message { subject, reply, .. } = *message;
-    let Identity { principal, address } = &*client.identity;
-    let may_write = |subject: &str| {
-        (subjects::inbox_of(subject).is_some() && client.has_reply_grant(subject))
-            || agent.gateway().guard().permits_nats_subject(
-                (principal, *address),
-                Action::Write,
-                (subject, table.services.topic_of(subject)),
-            )
-    };
-
     let is_to_broker = subject.starts_with(BROKER_API_PREFIX);
-    if !is_to_broker && !may_write(subject) {
+    if !is_to_broker && !may_write(agent, client, table, subject) {
         return Err(audit_denial(agent, Action::Write, subject));
     }
 
-    let may_name = |target: &str, responder: Responder| {
-        if subjects::inbox_of(target).is_some() {
-            return !table
-                .inbox_owners
-                .is_owned_by_other(target, &client.identity)
-                || client.has_reply_grant(target);
-        }
-        if target.is_empty() {
-            return true;
-        }
-        let needs_permission =
-            responder == Responder::Broker || table.services.find_covering(target).is_some();
-        !needs_permission || may_write(target)
-    };
-    let may_name_callback = |target: &str| may_name(target, Responder::Subscriber);
-    let responder = if service.is_some() || is_to_broker {
+    let may_name_callback =
+        |target: &str| may_name(agent, client, table, target, Responder::Subscriber);
+    let responder = if service.is_some() || is_to_broker || table.streams.find(subject).is_some() {
         Responder::Broker
     } else {
         Responder::Subscriber
     };
-    if may_name(reply, responder)
+    if may_name(agent, client, table, reply, responder)
         && callback_subjects(message).all(|callback| callback.is_some_and(may_name_callback))
     {
         return Ok(());
@@ -531,8 +530,47 @@ fn authorize_publish(
     Err(OperationError::DeniedReply)
 }
 
+/// Whether a connection may publish to a subject.
+fn may_write(agent: &NatsAgent, client: &ClientState, table: &RoutingTable, subject: &str) -> bool {
+    let Identity { principal, address } = &*client.identity;
+    (subjects::inbox_of(subject).is_some() && client.has_reply_grant(subject))
+        || agent.gateway().guard().permits_nats_subject(
+            (principal, *address),
+            Action::Write,
+            (subject, table.topic_of(subject)),
+        )
+}
+
+/// Whether a connection may name `target` as the subject for a reply or a callback.
+fn may_name(
+    agent: &NatsAgent,
+    client: &ClientState,
+    table: &RoutingTable,
+    target: &str,
+    responder: Responder,
+) -> bool {
+    if subjects::inbox_of(target).is_some() {
+        return !table
+            .inbox_owners
+            .is_owned_by_other(target, &client.identity)
+            || client.has_reply_grant(target);
+    }
+    if target.is_empty() {
+        return true;
+    }
+    // The reply would be a request to JetStream with the permissions of whoever sends it.
+    if Endpoint::parse(target).is_some() {
+        return false;
+    }
+    // A subscriber replies with its own permissions, which must not reach what is stored.
+    let needs_permission = responder == Responder::Broker
+        || table.services.find_covering(target).is_some()
+        || table.streams.find(target).is_some();
+    !needs_permission || may_write(agent, client, table, target)
+}
+
 /// Whether a subject belongs to the broker itself.
-fn is_reserved(subject: &str) -> bool {
+pub(crate) fn is_reserved(subject: &str) -> bool {
     [CALL_RESULT_PREFIX, ACTOR_NOTICE_PREFIX, BROKER_API_PREFIX]
         .iter()
         .any(|prefix| subject.starts_with(prefix))

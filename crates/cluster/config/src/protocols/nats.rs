@@ -28,6 +28,8 @@ pub struct NatsConfig {
     pub subscriptions_max: usize,
     /// `nats.ping.interval.ms`.
     pub ping_interval: Duration,
+    /// `nats.stream.index.bytes`.
+    pub stream_index_bytes_max: usize,
     /// `service.max.actors`.
     pub actors_max: usize,
     /// `service.max.state.bytes`.
@@ -56,6 +58,7 @@ impl NatsConfig {
             pending_bytes_max: reader.parsed("nats.max.pending.bytes"),
             subscriptions_max: reader.parsed("nats.max.subscriptions"),
             ping_interval: Duration::from_millis(reader.parsed("nats.ping.interval.ms")),
+            stream_index_bytes_max: reader.parsed("nats.stream.index.bytes"),
             actors_max: reader.parsed("service.max.actors"),
             state_bytes_max: reader.parsed("service.max.state.bytes"),
             actor_partitions: reader.parsed("service.state.topic.num.partitions"),

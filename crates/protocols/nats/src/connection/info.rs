@@ -7,7 +7,13 @@ use gateway::Gateway;
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::driver::jetstream::requests::server_name;
 use crate::driver::router::SubjectRouter;
+use crate::jetstream::listing::API_LEVEL;
+
+/// The release of nats-server whose features clients may use. They refuse key-value stores below
+/// 2.6.2.
+const COMPATIBLE_VERSION: &str = "2.11.0";
 
 /// What all connections of one listener share, and what `INFO` tells them.
 pub(crate) struct ListenerInfo {
@@ -71,8 +77,11 @@ impl ListenerInfo {
         // `ldm` is NATS's lame duck mode: the server is about to stop.
         let mut info = json!({
             "server_id": self.server_id,
-            "server_name": format!("walser-{}", self.gateway.node_id()),
-            "version": env!("CARGO_PKG_VERSION"),
+            "server_name": server_name(self.gateway.node_id()),
+            "version": COMPATIBLE_VERSION,
+            "walser_version": env!("CARGO_PKG_VERSION"),
+            "jetstream": true,
+            "api_lvl": API_LEVEL,
             "proto": 1,
             "go": "none",
             "host": self.address.ip(),

@@ -82,6 +82,7 @@ impl MessageSink for SendQueue {
         Delivery {
             message,
             shared_payload,
+            ..
         }: &Delivery<'_>,
         batch: &mut DeliveryBatch,
     ) -> BufferLevel {

@@ -1,10 +1,13 @@
-//! Appends the stored events of one connection in their order, and confirms them.
+//! Appends the stored events of one connection and its messages for streams in their order, and
+//! confirms them.
 //!
 //! One batch of events is in flight at a time. What arrives meanwhile shares the next, with one
 //! record batch for each partition.
 //!
 //! Events that were waiting when the cluster fenced this node are not stored. Their connection then
 //! ends, with all it has sent.
+
+mod to_streams;
 
 use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,10 +24,11 @@ use serde_json::json;
 use subjects::{Message, OwnedMessage, headers};
 use tokio::sync::Notify;
 
+use super::jetstream::routes::StreamRoute;
 use super::router::SubjectRouter;
 use super::sink::{DeliveryBatch, MessageSink, NodeEvent};
 use crate::metrics::DropReason;
-use crate::record;
+use crate::record::{self, Spelling};
 
 /// About what an event takes beside its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 192;
@@ -47,11 +51,24 @@ struct State {
     fenced_flow: Option<WriteFlow>,
 }
 
-/// A published message that a service stores in a topic.
+/// A published message that a service or a stream stores.
 pub(crate) struct PendingEvent {
-    pub pattern: Arc<str>,
-    pub topic: Arc<str>,
+    pub destination: Destination,
     pub message: OwnedMessage,
+}
+
+pub(crate) enum Destination {
+    Service { pattern: Arc<str>, topic: Arc<str> },
+    Stream(Arc<StreamRoute>),
+}
+
+impl Destination {
+    pub fn topic(&self) -> &Arc<str> {
+        match self {
+            Destination::Service { topic, .. } => topic,
+            Destination::Stream(stream) => &stream.name,
+        }
+    }
 }
 
 impl PendingEvent {
@@ -74,13 +91,31 @@ impl PendingEvent {
             headers::entries(&self.message.headers).filter(|(name, _)| is_condition(name));
         Kind::Invalid.ensure(
             conditions.all(|(name, value)| {
-                name.eq_ignore_ascii_case(b"Nats-Expected-Stream") && value == self.topic.as_bytes()
+                name.eq_ignore_ascii_case(b"Nats-Expected-Stream")
+                    && value == self.destination.topic().as_bytes()
             }),
             format_args!(
                 "The only condition that a stored event can have is Nats-Expected-Stream: {}.",
-                self.topic
+                self.destination.topic()
             ),
         )
+    }
+
+    /// Whether a later message can be stored together with this one. A stored event with an id goes
+    /// alone, because the id becomes the producer id of its batch.
+    fn can_join(&self, later: &PendingEvent) -> bool {
+        match (&self.destination, &later.destination) {
+            (Destination::Stream(_), Destination::Stream(_)) => true,
+            (
+                Destination::Service { topic, .. },
+                Destination::Service {
+                    topic: later_topic, ..
+                },
+            ) => {
+                topic == later_topic && self.message_id().is_none() && later.message_id().is_none()
+            }
+            _ => false,
+        }
     }
 
     fn message_id(&self) -> Option<&[u8]> {
@@ -166,11 +201,7 @@ impl AppendQueue {
         }
     }
 
-    /// Takes the next queued messages that can be stored together: those of one topic, up to
-    /// `PACKED_BYTES_MAX`.
-    ///
-    /// A message with an id goes alone, because the id becomes the producer id of its batch, for
-    /// deduplication.
+    /// Takes the next queued messages that can be stored together: up to `PACKED_BYTES_MAX`.
     fn take_next_batch(&self) -> Vec<PendingEvent> {
         let mut state = self.state.lock();
         let mut events = Vec::<PendingEvent>::new();
@@ -180,10 +211,10 @@ impl AppendQueue {
         state.memory.set_bytes(total_bytes);
 
         while let Some(next) = state.waiting.pop_front_if(|next| {
-            let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.message_id().is_none();
-            events.first().is_none_or(|first| {
-                fits && first.message_id().is_none() && first.topic == next.topic
-            })
+            let fits = bytes + next.size() <= PACKED_BYTES_MAX;
+            events
+                .first()
+                .is_none_or(|first| fits && first.can_join(next))
         }) {
             bytes += next.size();
             events.push(next);
@@ -195,7 +226,10 @@ impl AppendQueue {
     /// each. `flow` keeps the connection's writes in order.
     async fn store_batch(&self, flow: &WriteFlow, batch: &[PendingEvent]) {
         let Some(first) = batch.first() else { return };
-        let topic = match self.agent.gateway().topic(&first.topic) {
+        let Destination::Service { topic, .. } = &first.destination else {
+            return self.store_in_streams(flow, batch).await;
+        };
+        let topic = match self.agent.gateway().topic(topic) {
             Ok(topic) => topic,
             // With an error, the partition is not used.
             Err(error) => return self.acknowledge(&Vec::from_iter(batch), 0, &Err(error)),
@@ -255,7 +289,7 @@ impl AppendQueue {
         let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
         for event in events {
-            record::append_message(&mut batch, now, &event.message.view());
+            record::append_message(&mut batch, now, &event.message.view(), Spelling::Normalized);
         }
 
         let batch = batch.build().map_err(|error| Kind::TooLarge.error(error))?;
@@ -288,12 +322,22 @@ impl AppendQueue {
     fn acknowledge(&self, events: &[&PendingEvent], partition: i32, outcome: &Result<i64>) {
         let mut batch = DeliveryBatch::default();
         let count = events.len() as u64;
-        if let Some(first) = events.first() {
+        if let Some(Destination::Service { pattern, .. }) =
+            events.first().map(|first| &first.destination)
+        {
             let errors = if outcome.is_ok() { 0 } else { count };
-            self.router().record_calls(&first.pattern, count, errors);
+            self.router().record_calls(pattern, count, errors);
         }
 
-        for (delta, PendingEvent { topic, message, .. }) in (0..).zip(events) {
+        for (
+            delta,
+            PendingEvent {
+                destination,
+                message,
+            },
+        ) in (0..).zip(events)
+        {
+            let topic = destination.topic();
             if outcome.is_err() {
                 DropReason::NotStored.record();
             }

@@ -113,6 +113,7 @@ impl SubjectRouter {
             Signal::GroupProgress(partition, progress) => {
                 self.merge_group_progress(partition, &progress);
             }
+            Signal::Consume(topic, identity, message) => self.consume(topic, &identity, message),
             Signal::Response(id, response) => {
                 drop(
                     self.pending_requests
@@ -176,6 +177,9 @@ impl SubjectRouter {
         if !self.auth().is_auth_disabled() {
             table.inbox_owners.track_interest(interest, change);
         }
+        self.jetstream
+            .watchers
+            .on_interest_changed(&interest.filter);
         self.update_feed_demand(table, interest, change);
         table.count_group_member(interest, change);
         self.apply_group_changes(table);
@@ -472,6 +476,9 @@ impl SubjectRouter {
     fn add_remote_interest(&self, table: &mut RoutingTable, node: i32, interest: Arc<Interest>) {
         let id = interest.id;
         let member = Subscriber::Remote(node, interest.clone(), Turns::default());
+        self.jetstream
+            .watchers
+            .on_interest_changed(&interest.filter);
         table.count_group_member(&interest, InterestChange::Added);
         table.subject_tree.insert(
             &interest.filter,
@@ -507,6 +514,9 @@ impl SubjectRouter {
                 .inbox_owners
                 .track_interest(&interest, InterestChange::Removed);
             table.count_group_member(&interest, InterestChange::Removed);
+            self.jetstream
+                .watchers
+                .on_interest_changed(&interest.filter);
         }
     }
 }

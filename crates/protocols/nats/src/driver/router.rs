@@ -24,6 +24,7 @@ use subjects::{OwnedMessage, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::clients::Subscription;
+use super::jetstream::JetStream;
 use super::signal::{NodeResponse, Signal};
 use super::sink::{DeliveryBatch, NodeEvent};
 use super::table::RoutingTable;
@@ -34,6 +35,7 @@ pub(crate) struct SubjectRouter {
     pub(crate) internal_client: Arc<InternalClient>,
     /// The shards of actors that this node leads.
     pub(crate) actor_shards: ActorShards,
+    pub(crate) jetstream: JetStream,
     pub(crate) budget: Budget,
     /// The id of this node.
     pub(crate) node_id: i32,
@@ -78,6 +80,7 @@ impl SubjectRouter {
         });
         SubjectRouter {
             actor_shards: ActorShards::new(internal_client.replicas.node.clone()),
+            jetstream: JetStream::new(&internal_client.replicas.node),
             internal_client,
             budget,
             node_id,
@@ -212,7 +215,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared
+    /// Brings the router in line with the newest cluster metadata: the other nodes, the streams, the
     /// services, the timers of periodic services, and the readers of the topics that store
     /// messages. It does nothing if that version is applied already.
     pub(crate) fn apply_metadata(self: &Arc<SubjectRouter>) {
@@ -236,6 +239,7 @@ impl SubjectRouter {
         self.first_use.notify_one();
         table.metadata_version = Some(image.version());
         let lost_nodes = self.reconcile_nodes(&mut table, &image);
+        table.streams.follow(image.streams());
         if table.services != *image.services() {
             table.services = image.services().clone();
             self.service_counters

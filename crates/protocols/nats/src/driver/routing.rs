@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::access::{Action, Resource};
+use serde::{Deserialize, Serialize};
 use subjects::{ACTOR_NOTICE_PREFIX, MatchedSubscriptions, Message, headers};
 
 use super::clients::{ClientState, Subscription};
@@ -25,6 +26,25 @@ pub(crate) enum Audience<'a> {
     All(Option<&'a ClientState>),
     /// The workers of a timed service.
     Workers,
+}
+
+/// Where a message goes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Address<'a> {
+    /// The subject that selects its subscribers. A consumer's delivery shows them another one.
+    pub target: &'a str,
+    /// The topic of its stream, or else empty.
+    pub topic: &'a str,
+}
+
+impl<'a> Address<'a> {
+    /// That of a message which no stream has.
+    fn plain(message: &Message<'a>) -> Address<'a> {
+        Address {
+            target: message.subject,
+            topic: "",
+        }
+    }
 }
 
 /// Another node that gets a message.
@@ -187,8 +207,11 @@ impl SubjectRouter {
         let mut is_received = false;
         for subscription in selection.ungrouped().filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
-                // The message is not stored in a topic, so the topic for the ACL check is empty.
-                && self.may_read(&subscription.client.identity, delivery.message.subject, "")
+                && self.may_read(
+                    &subscription.client.identity,
+                    delivery.message.subject,
+                    delivery.stream,
+                )
             {
                 is_received |= self.deliver(subscription, delivery, batch).is_some();
             }
@@ -206,8 +229,26 @@ impl SubjectRouter {
         audience: Audience<'_>,
         batch: &mut DeliveryBatch,
     ) -> bool {
-        let selection = table.subject_tree.select(message.subject);
-        let delivery = Delivery::new(message, &self.budget);
+        self.route_to(table, Address::plain(&message), message, audience, batch)
+    }
+
+    /// Like [`SubjectRouter::route`], for a message that may belong to a stream.
+    pub(crate) fn route_to(
+        &self,
+        table: &RoutingTable,
+        address: Address<'_>,
+        message: Message<'_>,
+        audience: Audience<'_>,
+        batch: &mut DeliveryBatch,
+    ) -> bool {
+        let selection = table.subject_tree.select(address.target);
+        if selection.ungrouped().next().is_none() && selection.queue_groups().is_empty() {
+            return false;
+        }
+        let delivery = Delivery {
+            stream: address.topic,
+            ..Delivery::new(message, &self.budget)
+        };
         let mut targets = ForwardTargets::new();
         let mut is_received = false;
         let mut excluded = None;
@@ -243,7 +284,7 @@ impl SubjectRouter {
                 batch,
             );
         }
-        let is_forwarded = self.forward(message, targets, ForwardLeg::First, batch);
+        let is_forwarded = self.forward(address, message, targets, ForwardLeg::First, batch);
         is_forwarded || is_received
     }
 
@@ -255,11 +296,17 @@ impl SubjectRouter {
         batch: &mut DeliveryBatch,
     ) {
         let message = forwarded.message;
+        let address = forwarded
+            .address
+            .unwrap_or_else(|| Address::plain(&message));
         let table = self.table.read();
-        let selection = table.subject_tree.select(message.subject);
-        let delivery = Delivery::new(message, &self.budget);
+        let selection = table.subject_tree.select(address.target);
+        let delivery = Delivery {
+            stream: address.topic,
+            ..Delivery::new(message, &self.budget)
+        };
         let mut targets = ForwardTargets::new();
-        let kind = match table.services.find_covering(message.subject) {
+        let kind = match table.services.find_covering(address.target) {
             Some(_) => DeliveryKind::Call,
             None => DeliveryKind::Message,
         };
@@ -287,7 +334,7 @@ impl SubjectRouter {
         // A group's last member here may have left meanwhile, as in a drain. The message is then
         // passed on, but only once.
         if !forwarded.is_second_leg {
-            self.forward(message, targets, ForwardLeg::Second, batch);
+            self.forward(address, message, targets, ForwardLeg::Second, batch);
         }
     }
 
@@ -346,7 +393,7 @@ impl SubjectRouter {
             kind,
         } = eligibility;
         let is_eligible = |member: &Subscriber| {
-            self.is_eligible_member(member, delivery.message.subject, "", kind)
+            self.is_eligible_member(member, delivery.message.subject, delivery.stream, kind)
         };
         let node = match scope {
             MemberScope::AllNodes => None,
@@ -404,6 +451,7 @@ impl SubjectRouter {
     /// forward it again.
     fn forward(
         &self,
+        address: Address<'_>,
         message: Message<'_>,
         targets: ForwardTargets<'_>,
         leg: ForwardLeg,
@@ -422,6 +470,7 @@ impl SubjectRouter {
                 node,
                 &Signal::Message(ForwardedMessage {
                     message,
+                    address: (!address.topic.is_empty()).then_some(address),
                     includes_ungrouped,
                     groups,
                     is_second_leg,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use subjects::Message;
 
 use super::group_progress::PartitionProgress;
+use super::routing::Address;
 
 /// Whether an interest is added or removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,9 @@ pub(crate) struct Interest {
 pub(crate) struct ForwardedMessage<'a> {
     #[serde(borrow)]
     pub message: Message<'a>,
+    /// Set for a message of a stream.
+    #[serde(borrow)]
+    pub address: Option<Address<'a>>,
     /// Whether the subscribers outside of queue groups get it.
     pub includes_ungrouped: bool,
     /// The queue groups in which one member gets it.
@@ -90,6 +94,8 @@ pub(crate) enum Signal<'a> {
     Response(u64, NodeResponse),
     /// How far the queue groups have got in a partition that the sender leads.
     GroupProgress(PartitionId, PartitionProgress),
+    /// A user's pull, acknowledgement or answer of flow control, for the stream of this topic.
+    Consume(broker::TopicId, Arc<Identity>, Message<'a>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

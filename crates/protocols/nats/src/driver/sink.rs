@@ -32,6 +32,8 @@ pub struct Delivery<'a> {
     pub message: Message<'a>,
     /// Its payload, if that is large. The budget counts it once for all who keep it.
     pub shared_payload: Option<Bytes>,
+    /// The topic of its stream, whose ACLs apply to it too. Empty for other messages.
+    pub(crate) stream: &'a str,
 }
 
 /// How far the reader of a sink is behind.
@@ -102,6 +104,7 @@ impl<'a> Delivery<'a> {
         Delivery {
             message,
             shared_payload,
+            stream: "",
         }
     }
 }

@@ -21,6 +21,7 @@ use uuid::Uuid;
 use super::clients::{ClientState, Subscription, Turns};
 use super::group_progress::PartitionProgress;
 use super::inboxes::InboxOwners;
+use super::jetstream::routes::StreamRoutes;
 use super::signal::{Identity, Interest};
 
 #[derive(Default)]
@@ -45,6 +46,7 @@ pub(crate) struct RoutingTable {
     /// The version of the metadata that the fields below, and `remote_nodes`, follow.
     pub metadata_version: Option<u64>,
     pub services: Arc<Services>,
+    pub streams: StreamRoutes,
     pub timers: HashMap<Arc<str>, WithTask<PushTimer>>,
     /// How many timers each principal has started.
     pub timer_counts: HashMap<Arc<str>, usize>,
@@ -214,6 +216,14 @@ impl Subscriber {
 }
 
 impl RoutingTable {
+    /// The topic that stores the messages of a subject, or else the empty name.
+    pub(crate) fn topic_of(&self, subject: &str) -> &str {
+        match self.streams.find(subject) {
+            Some(stream) => &stream.name,
+            None => self.services.topic_of(subject),
+        }
+    }
+
     /// Whether messages get to a node, which may be this one.
     pub(crate) fn is_reachable(&self, node: i32) -> bool {
         self.remote_nodes

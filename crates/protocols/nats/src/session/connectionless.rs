@@ -262,7 +262,7 @@ impl NatsAgent {
         }
     }
 
-    /// Publishes a message that expects no reply. If a service stores its subject in a topic, it is
+    /// Publishes a message that expects no reply. If a service or a stream stores its subject, it is
     /// on disk when this returns.
     pub async fn publish(
         &self,
@@ -282,6 +282,18 @@ impl NatsAgent {
                 headers::get(&headers, headers::ERROR_CODE).is_none(),
                 reason,
             );
+        }
+
+        self.router.apply_metadata();
+        let stream = self.router.table.read().streams.find(subject).cloned();
+        if stream.is_some_and(|stream| stream.acknowledges) {
+            let reply = self
+                .request(subject, headers, payload, CALL_TIME_MAX)
+                .await?;
+            let answer =
+                serde_json::from_slice::<serde_json::Value>(&reply.payload).unwrap_or_default();
+            let reason = answer["error"]["description"].as_str();
+            return reason.map_or(Ok(()), |reason| Err(Kind::Failed.error(reason)));
         }
 
         self.wait_for_quota(broker::access::QuotaKind::Produce, CALL_TIME_MAX)

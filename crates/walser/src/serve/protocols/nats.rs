@@ -12,7 +12,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[TCP_LISTENERS, WEBSOCKET_LISTENERS],
     driver: Some(RequiredDriver {
         feature: "nats",
-        is_used: has_actors_or_services,
+        is_used: has_services_or_streams,
     }),
     adapter: cfg_select! {
         feature = "nats" => Some(crate::serve::adapter::new_adapter::<built::Nats>),
@@ -34,9 +34,11 @@ const WEBSOCKET_LISTENERS: ListenerSetting = ListenerSetting {
     read_addresses: |config| config.nats.websocket_listeners.clone(),
 };
 
-fn has_actors_or_services(broker: &Broker) -> bool {
+fn has_services_or_streams(broker: &Broker) -> bool {
     let image = broker.image();
-    image.topic(ACTORS_TOPIC).is_some() || image.services().iter().next().is_some()
+    image.topic(ACTORS_TOPIC).is_some()
+        || image.services().iter().next().is_some()
+        || !image.streams().is_empty()
 }
 
 #[cfg(feature = "nats")]

@@ -1,0 +1,91 @@
+//! What a stream asks of its node: the permissions of a user, and the subscribers of the cluster.
+
+use broker::access::{Action, Resource};
+use streams::{Audience, Caller, Readiness};
+
+use crate::driver::router::SubjectRouter;
+use crate::driver::signal::Identity;
+use crate::driver::sink::BufferLevel;
+use crate::driver::table::Subscriber;
+use crate::session::is_reserved;
+
+/// A user of one stream.
+pub(super) struct StreamUser<'a> {
+    pub router: &'a SubjectRouter,
+    pub identity: &'a Identity,
+    pub stream: &'a str,
+}
+
+impl Caller for StreamUser<'_> {
+    fn may_read(&self, filter: &str) -> bool {
+        let Identity { principal, address } = self.identity;
+        self.router.auth().permits_nats_subject(
+            (principal, *address),
+            Action::Read,
+            (filter, self.stream),
+        )
+    }
+
+    fn may_join(&self, name: &str) -> bool {
+        let Identity { principal, address } = self.identity;
+        let auth = self.router.auth();
+        auth.is_auth_disabled()
+            || auth.permits_principal((principal, *address), Action::Read, Resource::group(name))
+    }
+
+    fn may_deliver_to(&self, subject: &str) -> bool {
+        let table = self.router.table.read();
+        if subjects::inbox_of(subject).is_some() {
+            return !table.inbox_owners.is_owned_by_other(subject, self.identity);
+        }
+
+        let Identity { principal, address } = self.identity;
+        let is_taken = is_reserved(subject)
+            || subject.starts_with("$JS.")
+            || table.services.find_covering(subject).is_some()
+            || table.streams.find(subject).is_some();
+        !is_taken
+            && self.router.auth().permits_nats_subject(
+                (principal, *address),
+                Action::Write,
+                (subject, ""),
+            )
+    }
+}
+
+impl Audience for SubjectRouter {
+    fn of_inbox(&self, inbox: &str) -> Readiness {
+        let table = self.table.read();
+        let selection = table.subject_tree.select(inbox);
+        readiness_of(
+            selection
+                .ungrouped()
+                .chain(selection.members(None, None, 0)),
+        )
+    }
+
+    /// A wildcard does not count, or a tool that watches all subjects would consume the messages.
+    fn of_deliver_subject(&self, subject: &str, group: &str) -> Readiness {
+        let table = self.table.read();
+        let selection = table.subject_tree.with_exact_filter(subject);
+        match group {
+            "" => readiness_of(selection.ungrouped()),
+            group => readiness_of(selection.members(Some(group), None, 0)),
+        }
+    }
+}
+
+/// The slowest subscriber decides, because any of them may get the next message.
+fn readiness_of<'a>(subscribers: impl Iterator<Item = &'a Subscriber>) -> Readiness {
+    let mut readiness = Readiness::Absent;
+    for subscriber in subscribers {
+        match subscriber.as_local() {
+            Some(subscription) if subscription.is_exhausted() => {}
+            Some(subscription) if subscription.client.sink.buffer_level() != BufferLevel::Low => {
+                return Readiness::Lagging;
+            }
+            _ => readiness = Readiness::Ready,
+        }
+    }
+    readiness
+}

@@ -1,0 +1,338 @@
+//! Runs the rounds of a stream's consumers: reads their messages from the log, and routes them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use broker::entries::{Entry, RecordWindow};
+use broker::read::wait_for_records;
+use env::clock::{sleep, timeout};
+use futures_util::future::OptionFuture;
+use gateway::Result;
+use gateway::limits::RETRY_BACKOFF;
+use parking_lot::Mutex;
+use records::Offset;
+use streams::{Output, Sequence};
+use subjects::Message;
+use subjects::headers::HeaderBlockBuilder;
+
+use super::hosted::HostedStream;
+use super::offset_of;
+use crate::driver::router::SubjectRouter;
+use crate::driver::routing::{Address, Audience};
+use crate::driver::sink::DeliveryBatch;
+use crate::limits::CROWDED_PAUSE;
+use crate::record::StreamRecord;
+
+/// What a read takes of the log if the following deliveries lie this close.
+const READ_BYTES: usize = 256 << 10;
+const NEARBY_SEQUENCES: u64 = 64;
+/// An idle stream keeps its last read this long, for the next small pull.
+const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// The push consumers of this node's streams, by their subjects.
+#[derive(Default)]
+pub(crate) struct SubjectWatchers(Mutex<HashMap<Arc<str>, Vec<Watcher>>>);
+
+/// A stream, and the name of its consumer.
+type Watcher = (Weak<HostedStream>, Arc<str>);
+
+impl SubjectWatchers {
+    /// A subscription with this filter has begun or ended. It is called under the table's lock.
+    pub fn on_interest_changed(&self, filter: &str) {
+        for (hosted, consumer) in self.0.lock().get(filter).into_iter().flatten() {
+            if let Some(hosted) = hosted.upgrade() {
+                wake(&hosted, consumer.clone());
+            }
+        }
+    }
+
+    fn watch(&self, subject: Arc<str>, hosted: &Arc<HostedStream>, consumer: Arc<str>) {
+        let watcher = (Arc::downgrade(hosted), consumer.clone());
+        self.0.lock().entry(subject).or_default().push(watcher);
+        // A subscription may have begun since the consumer has looked.
+        wake(hosted, consumer);
+    }
+
+    fn unwatch(&self, subject: &str, hosted: &Arc<HostedStream>, consumer: &str) {
+        let mut all = self.0.lock();
+        let Some(watchers) = all.get_mut(subject) else {
+            return;
+        };
+        watchers
+            .retain(|(stream, name)| stream.as_ptr() != Arc::as_ptr(hosted) || **name != *consumer);
+        if watchers.is_empty() {
+            all.remove(subject);
+        }
+    }
+}
+
+fn wake(hosted: &HostedStream, consumer: Arc<str>) {
+    hosted.rebound_consumers.lock().push(consumer);
+    hosted.has_work.notify_one();
+}
+
+/// What a round has decided.
+struct Round {
+    outputs: Vec<Output>,
+    /// The time until the next round, unless something happens earlier.
+    pause: Option<Duration>,
+    /// The offset whose commit the next round waits for.
+    uncommitted: Option<Offset>,
+}
+
+impl SubjectRouter {
+    /// Runs until the stream has ended.
+    pub(super) async fn run_deliveries(self: &Arc<Self>, hosted: &Arc<HostedStream>) -> Result<()> {
+        let mut window = RecordWindow::default();
+        loop {
+            // Another node may serve the same consumers by now.
+            while self.node().is_cut_off_from_quorum() {
+                sleep(RETRY_BACKOFF).await;
+            }
+            let round = self.next_round(hosted)?;
+            if !round.outputs.is_empty() {
+                Box::pin(self.send_outputs(hosted, round.outputs, &mut window)).await?;
+            }
+
+            if round.pause == Some(Duration::ZERO) {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let window_pause = (!window.entries.is_empty()).then_some(WINDOW_IDLE_MAX);
+            let pause = round.pause.into_iter().chain(window_pause).min();
+            if !wait_for_work(hosted, round.uncommitted, pause).await {
+                window = RecordWindow::default();
+            }
+        }
+    }
+
+    fn next_round(&self, hosted: &HostedStream) -> Result<Round> {
+        let rebound = std::mem::take(&mut *hosted.rebound_consumers.lock());
+        hosted.update(|state, now| {
+            for name in rebound {
+                state.stream.wake(&name);
+            }
+            hosted.append_delete_markers(state);
+            let outputs = state.stream.serve(self, now);
+
+            let due_ms = state.stream.next_work_ms(now);
+            state.wake_ms = due_ms.unwrap_or(i64::MAX);
+            let left_ms = due_ms.map(|due_ms| due_ms.saturating_sub(now.ms).max(0));
+            Round {
+                outputs,
+                pause: left_ms.map(|left_ms| Duration::from_millis(left_ms.unsigned_abs())),
+                uncommitted: (state.committed_end < state.watched_end)
+                    .then_some(state.committed_end),
+            }
+        })
+    }
+
+    async fn send_outputs(
+        self: &Arc<Self>,
+        hosted: &Arc<HostedStream>,
+        outputs: Vec<Output>,
+        window: &mut RecordWindow,
+    ) -> Result<()> {
+        let mut batch = DeliveryBatch::default();
+        for (index, output) in outputs.iter().enumerate() {
+            let Output::Message { sequence, .. } = *output else {
+                self.send_output(hosted, output, &mut batch);
+                continue;
+            };
+
+            let offset = offset_of(sequence);
+            if !window.offsets.contains(&offset) {
+                let bytes_max = if is_followed_closely(sequence, &outputs[index + 1..]) {
+                    READ_BYTES
+                } else {
+                    1
+                };
+                *window = self.read_for_delivery(hosted, offset, bytes_max).await;
+            }
+            match window
+                .first_at_or_after(offset)
+                .filter(|entry| entry.offset == offset)
+            {
+                Some(entry) => self.deliver_entry(hosted, output, entry, &mut batch),
+                // A trim or damage has taken it.
+                None => hosted.update(|state, _| state.stream.remove(sequence))?,
+            }
+        }
+
+        let is_congested = batch.is_congested;
+        drop(batch);
+        if is_congested {
+            sleep(CROWDED_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Reads a window that covers an offset, however long that takes.
+    async fn read_for_delivery(
+        &self,
+        hosted: &HostedStream,
+        offset: Offset,
+        bytes_max: usize,
+    ) -> RecordWindow {
+        let replicas = &self.internal_client.replicas;
+        loop {
+            match replicas
+                .read_stored_entries(&hosted.partition, offset..Offset(i64::MAX), bytes_max)
+                .await
+            {
+                Ok(window) if window.offsets.contains(&offset) => return window,
+                Ok(_) => sleep(RETRY_BACKOFF).await,
+                Err(error) => error.wait_before_retry().await,
+            }
+        }
+    }
+
+    fn deliver_entry(
+        &self,
+        hosted: &HostedStream,
+        delivery: &Output,
+        entry: &Entry,
+        batch: &mut DeliveryBatch,
+    ) {
+        let Output::Message {
+            target,
+            subject,
+            reply,
+            is_headers_only,
+            ..
+        } = delivery
+        else {
+            return;
+        };
+        let StreamRecord {
+            mut headers,
+            mut payload,
+            ..
+        } = StreamRecord::new(hosted.name(), &entry.record());
+        if *is_headers_only {
+            let block = HeaderBlockBuilder::default().with_matching(&headers, |_| true);
+            headers = block
+                .with("Nats-Msg-Size", payload.len().to_string())
+                .finish();
+            payload = &[];
+        }
+
+        let message = Message {
+            subject,
+            reply,
+            headers: &headers,
+            payload,
+        };
+        let address = Address {
+            target,
+            topic: hosted.name(),
+        };
+        let table = self.table.read();
+        // A client chooses the target, so it must not be that of a service.
+        if table.services.find_covering(target).is_none() {
+            self.route_to(&table, address, message, Audience::All(None), batch);
+        }
+    }
+
+    /// Carries out an output that needs no message of the log.
+    fn send_output(
+        self: &Arc<Self>,
+        hosted: &Arc<HostedStream>,
+        output: &Output,
+        batch: &mut DeliveryBatch,
+    ) {
+        let watchers = &self.jetstream.watchers;
+        match output {
+            Output::Message { .. } => {}
+            Output::Status {
+                target,
+                reply,
+                headers,
+            } => {
+                self.send_broker_reply(
+                    Message {
+                        subject: target,
+                        reply,
+                        headers,
+                        payload: &[],
+                    },
+                    batch,
+                );
+            }
+            Output::Reply(subject, body) => {
+                self.send_broker_reply(
+                    Message {
+                        subject,
+                        payload: body.as_bytes(),
+                        ..Message::default()
+                    },
+                    batch,
+                );
+            }
+            Output::Advisory(subject, body) => {
+                self.publish_advisory(
+                    Message {
+                        subject,
+                        payload: body.as_bytes(),
+                        ..Message::default()
+                    },
+                    batch,
+                );
+            }
+            Output::Watch(subject, consumer) => {
+                watchers.watch(subject.clone(), hosted, consumer.clone())
+            }
+            Output::Unwatch(subject, consumer) => watchers.unwatch(subject, hosted, consumer),
+        }
+    }
+
+    /// Sends the outputs of a stream that has ended.
+    pub(super) fn send_last_outputs(
+        self: &Arc<Self>,
+        hosted: &Arc<HostedStream>,
+        outputs: Vec<Output>,
+    ) {
+        let mut batch = DeliveryBatch::default();
+        for output in outputs {
+            self.send_output(hosted, &output, &mut batch);
+        }
+    }
+}
+
+/// Whether one large read also serves the next deliveries.
+fn is_followed_closely(sequence: Sequence, later: &[Output]) -> bool {
+    let nearby = sequence + 1..sequence + NEARBY_SEQUENCES;
+    let is_nearby = |output: &Output| matches!(output, Output::Message { sequence, .. } if nearby.contains(sequence));
+    later.iter().take(4).any(is_nearby)
+}
+
+/// Returns false if only the pause has ended.
+async fn wait_for_work(
+    hosted: &HostedStream,
+    uncommitted: Option<Offset>,
+    pause: Option<Duration>,
+) -> bool {
+    let partitions = uncommitted.map(|offset| [(hosted.partition.clone(), offset)]);
+    let commit = OptionFuture::from(
+        partitions
+            .as_ref()
+            .map(|partitions| wait_for_records(partitions)),
+    );
+    let work = async {
+        tokio::select! {
+            biased;
+            () = hosted.has_work.notified() => {}
+            Some(()) = commit => {}
+        }
+    };
+    match pause {
+        Some(pause) => timeout(pause.min(Duration::from_hours(24)), work)
+            .await
+            .is_some(),
+        None => {
+            work.await;
+            true
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Chooses a consumer's next message, and records its delivery. Pull and push consumers share this.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::Consumer;
+use crate::Sequence;
+use crate::checkpoint::SequencePair;
+use crate::config::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
+use crate::config::limit;
+use crate::index::{Indexed, MessageIndex};
+use crate::limits::{LAGGING_PAUSE_MS, ROUND_BYTES_MAX, ROUND_MESSAGES_MAX};
+use crate::output::{Audience, Output};
+use crate::time::{NANOS_PER_MS, Now, to_ms};
+
+/// A pull consumer outlasts its `inactive_threshold` by this much, because its reader's next
+/// request may be on its way.
+const PULL_GRACE_MS: i64 = 100;
+/// A rate limit allows a burst of this length.
+const BURST_US: i64 = 100_000;
+
+/// One turn of a stream's consumers, whose deliveries are sent together.
+pub(crate) struct Round<'a> {
+    /// No other round of the stream has it.
+    pub number: u64,
+    pub now: Now,
+    pub audience: &'a dyn Audience,
+    pub index: &'a MessageIndex,
+    pub outputs: &'a mut Vec<Output>,
+    /// The messages that were settled by their delivery.
+    pub settled: Vec<Sequence>,
+    pub messages: usize,
+    pub bytes: usize,
+}
+
+impl Round<'_> {
+    pub fn is_full(&self) -> bool {
+        self.messages >= ROUND_MESSAGES_MAX || self.bytes >= ROUND_BYTES_MAX
+    }
+}
+
+/// What becomes of a consumer after its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Served {
+    /// It needs another turn at this time, if nothing happens earlier.
+    Idle(Option<i64>),
+    /// It has more to deliver.
+    Unfinished,
+    /// It has had no reader for its `inactive_threshold`.
+    Inactive,
+}
+
+/// Why a consumer delivers no more in its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// It has no message, or is paused.
+    Drained,
+    /// It waits for a request, an acknowledgement, or the answer of flow control.
+    Blocked,
+    /// It goes on at this time.
+    Until(i64),
+    RoundFull,
+}
+
+impl Stop {
+    /// The readers have too much to read.
+    pub fn lagging(now: Now) -> Stop {
+        Stop::Until(now.ms + LAGGING_PAUSE_MS)
+    }
+}
+
+/// A message that a consumer would deliver next.
+pub(super) struct NextDelivery<'a> {
+    message: Indexed<'a>,
+    /// The number of the delivery, from 1.
+    count: u64,
+    reply: String,
+}
+
+impl NextDelivery<'_> {
+    /// Its size as clients count it.
+    pub fn size(&self) -> usize {
+        self.message.facts.size as usize + self.reply.len()
+    }
+}
+
+/// Slows a consumer down for `rate_limit_bps`, and for the replay policy `original`.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// When the rate limit allows the next delivery, in microseconds.
+    allowed_us: i64,
+    /// The messages up to this one keep their pauses.
+    replay_end: Sequence,
+    /// The monotonic time of the first of those, minus its time in the stream.
+    replay_shift_ms: Option<i64>,
+}
+
+impl Pace {
+    pub fn new(config: &ConsumerConfig, index: &MessageIndex) -> Pace {
+        let is_replayed = config.replay_policy == ReplayPolicy::Original;
+        Pace {
+            replay_end: if is_replayed {
+                index.last_sequence()
+            } else {
+                0
+            },
+            ..Pace::default()
+        }
+    }
+
+    /// The earliest time for a delivery.
+    fn earliest_ms(&mut self, message: Indexed<'_>, now: Now) -> i64 {
+        let allowed_ms = self.allowed_us / 1_000;
+        if message.sequence > self.replay_end {
+            return allowed_ms;
+        }
+        let time_ms = message.facts.time_ms;
+        allowed_ms.max(time_ms + *self.replay_shift_ms.get_or_insert(now.ms - time_ms))
+    }
+
+    fn count_bytes(&mut self, bytes: usize, bits_per_second: u64, now: Now) {
+        if let Some(duration_us) = (bytes as u64 * 8_000_000).checked_div(bits_per_second) {
+            let start_us = self.allowed_us.max(now.ms * 1_000 - BURST_US);
+            self.allowed_us = start_us.saturating_add_unsigned(duration_us);
+        }
+    }
+}
+
+impl Consumer {
+    /// Delivers what it can, and does what is due.
+    pub fn serve(&mut self, round: &mut Round<'_>) -> Served {
+        let now = round.now;
+        for (sequence, deliveries) in self
+            .unacked
+            .collect_due(now, limit(self.config.max_deliver))
+        {
+            let kind = ("MAX_DELIVERIES", "max_deliver");
+            round
+                .outputs
+                .push(self.advisory(kind, sequence, deliveries, json!({}), now));
+            self.move_ack_floor();
+        }
+
+        let stop = if self.config.is_push() {
+            self.serve_push(round)
+        } else {
+            self.serve_pulls(round)
+        };
+        let resume_ms = match stop {
+            Stop::RoundFull => return Served::Unfinished,
+            Stop::Until(time_ms) => Some(time_ms),
+            Stop::Drained | Stop::Blocked => None,
+        };
+
+        if self.inactive_at().is_some_and(|time_ms| time_ms <= now.ms) {
+            self.drop_abandoned_pulls(round);
+            if !self.has_reader() && self.pause_left_ms(now).is_none() {
+                return Served::Inactive;
+            }
+            self.active_ms = now.ms;
+        }
+
+        let times = [
+            resume_ms,
+            self.pause_left_ms(now)
+                .map(|left_ms| now.ms.saturating_add(left_ms)),
+            self.unacked.next_deadline(),
+            self.inactive_at(),
+            self.next_heartbeat_ms(),
+            self.pulls
+                .iter()
+                .filter_map(super::Pull::next_deadline)
+                .min(),
+        ];
+        Served::Idle(times.into_iter().flatten().min())
+    }
+
+    /// When it ends unless it has a reader then.
+    fn inactive_at(&self) -> Option<i64> {
+        let threshold_ms = to_ms(self.config.inactive_threshold);
+        if threshold_ms == 0 || self.push.is_bound {
+            return None;
+        }
+        let end_ms = self.active_ms.saturating_add(threshold_ms);
+        if self.config.is_push() {
+            return Some(end_ms);
+        }
+        // The reader may be busy with a message.
+        let acks_end_ms = self.unacked.next_deadline().unwrap_or_default();
+        Some(end_ms.max(acks_end_ms).saturating_add(PULL_GRACE_MS))
+    }
+
+    /// Whether `max_ack_pending` holds its new messages back.
+    pub fn is_at_ack_limit(&self) -> bool {
+        limit(self.config.max_ack_pending).is_some_and(|max| self.unacked.len() as u64 >= max)
+    }
+
+    /// The message whose turn it is. Repetitions come first.
+    pub(super) fn next_delivery<'a>(
+        &mut self,
+        round: &Round<'a>,
+    ) -> Result<NextDelivery<'a>, Stop> {
+        if self.pause_left_ms(round.now).is_some() {
+            return Err(Stop::Drained);
+        }
+        let message = match self.next_repetition(round.index) {
+            Some(message) => message,
+            None if self.is_at_ack_limit() => return Err(Stop::Blocked),
+            None => self.cursor.peek(round.index).ok_or(Stop::Drained)?,
+        };
+
+        let earliest_ms = self.pace.earliest_ms(message, round.now);
+        if earliest_ms > round.now.ms {
+            return Err(Stop::Until(earliest_ms));
+        }
+        if round.is_full() {
+            return Err(Stop::RoundFull);
+        }
+
+        let count = self.unacked.delivery_count(message.sequence) + 1;
+        let reply = format!(
+            "$JS.ACK.{}.{}.{count}.{}.{}.{}.{}",
+            self.stream_name,
+            self.name,
+            message.sequence,
+            self.consumer_seq + 1,
+            message.facts.time_ms.saturating_mul(NANOS_PER_MS),
+            self.cursor.pending() - u64::from(count == 1),
+        );
+        Ok(NextDelivery {
+            message,
+            count,
+            reply,
+        })
+    }
+
+    fn next_repetition<'a>(&mut self, index: &'a MessageIndex) -> Option<Indexed<'a>> {
+        loop {
+            let sequence = self.unacked.first_due()?;
+            match index.get(sequence) {
+                Some(message) => return Some(message),
+                // It was removed after the consumer's filters had changed.
+                None => _ = self.forget(sequence),
+            }
+        }
+    }
+
+    /// Sends the message of [`Consumer::next_delivery`] to a subject.
+    pub(super) fn deliver(
+        &mut self,
+        delivery: NextDelivery<'_>,
+        target: &Arc<str>,
+        round: &mut Round<'_>,
+    ) {
+        let now = round.now;
+        let size = delivery.size();
+        let NextDelivery {
+            message,
+            count,
+            reply,
+        } = delivery;
+        if count == 1 {
+            self.cursor.advance();
+        }
+        self.consumer_seq += 1;
+        self.last_delivery_ms = Some(now.wall_ms);
+        self.is_progress_changed = true;
+        self.pace.count_bytes(size, self.config.rate_limit_bps, now);
+
+        if self.config.ack_policy == AckPolicy::None {
+            self.move_ack_floor();
+            round.settled.push(message.sequence);
+        } else {
+            let position = SequencePair {
+                stream_seq: message.sequence,
+                consumer_seq: self.consumer_seq,
+            };
+            let due_ms = now.ms.saturating_add(self.config.ack_wait_ms(count));
+            self.unacked.add_delivery(position, due_ms);
+        }
+
+        round.messages += 1;
+        round.bytes += size;
+        round.outputs.push(Output::Message {
+            target: target.clone(),
+            sequence: message.sequence,
+            subject: message.subject.clone(),
+            reply,
+            is_headers_only: self.config.headers_only,
+        });
+    }
+}

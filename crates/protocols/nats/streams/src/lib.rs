@@ -1,0 +1,42 @@
+//! One stream of JetStream with its consumers, as a state machine without I/O.
+//!
+//! The leader of the stream's partition runs a [`Stream`]. It *stages* each message that it appends,
+//! and *commits* it once the replicas have it. Readers see only committed messages. The stream holds
+//! an index of them, and no payloads. A [`Checkpoint`] stores what the log does not say: the
+//! consumers, and which messages are left. docs/design/jetstream.md has the reasons.
+
+mod checkpoint;
+mod config;
+mod consumer;
+mod consumer_table;
+mod endpoint;
+pub mod errors;
+mod filters;
+mod index;
+pub mod json;
+pub mod limits;
+mod message_ids;
+mod output;
+mod publication;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod time;
+
+pub use checkpoint::{Change, Checkpoint, Urgency};
+pub use config::consumer::ConsumerConfig;
+pub use config::stream::{Compression, Storage, StreamConfig};
+pub use endpoint::{ConsumerOperation, Endpoint, StreamOperation};
+pub use errors::ApiError;
+pub use output::{Audience, Output, Readiness, status};
+pub use publication::Publication;
+pub use stream::Stream;
+pub use stream::admission::Refusal;
+pub use stream::consuming::LEADERSHIP_CHANGE;
+pub use stream::finding::{FoundMessage, GetRequest};
+pub use stream::management::{Caller, RequestContext};
+pub use stream::replay::Replay;
+pub use time::{Now, format_time};
+
+/// The number of a message in its stream. The first is 1, so it is the offset plus one.
+pub type Sequence = u64;

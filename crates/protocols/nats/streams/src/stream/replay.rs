@@ -1,0 +1,241 @@
+//! Builds a stream from its checkpoints and its log.
+//!
+//! Up to the checkpoints' last sequence, they say which messages are left. After it, the replay
+//! commits each message as the last leader did, with the configuration and the consumers of then.
+
+use std::collections::BTreeMap;
+
+use super::Stream;
+use crate::Sequence;
+use crate::checkpoint::{
+    ConsumerPart, Header, Key, SequencePair, StoredDefinition, StoredDelivery, StoredPage,
+    StoredProgress, decode,
+};
+use crate::config::consumer::ConsumerConfig;
+use crate::config::stream::StreamConfig;
+use crate::consumer::Consumer;
+use crate::index::PAGE_LEN;
+use crate::json;
+use crate::publication::Publication;
+use crate::time::{Now, to_ms};
+
+/// A stream that is being loaded.
+#[derive(Debug)]
+pub struct Replay {
+    stream: Stream,
+    /// The configuration in the cluster's metadata, which may be newer than the stored one.
+    declared: StreamConfig,
+    header: Option<Header>,
+    /// What the checkpoints have, until the replay has reached their last sequence.
+    stored: Option<Stored>,
+    /// Whether the log has lost messages that the checkpoints know.
+    is_truncated: bool,
+    now: Now,
+}
+
+#[derive(Debug, Default)]
+struct Stored {
+    pages: BTreeMap<u64, StoredPage>,
+    consumers: BTreeMap<String, StoredConsumer>,
+}
+
+#[derive(Debug, Default)]
+struct StoredConsumer {
+    config: ConsumerConfig,
+    created_ms: i64,
+    progress: StoredProgress,
+    deliveries: Vec<StoredDelivery>,
+}
+
+impl Stored {
+    fn has_message(&self, sequence: Sequence) -> bool {
+        let slot = (sequence % PAGE_LEN) as u16;
+        let runs = self
+            .pages
+            .get(&(sequence / PAGE_LEN))
+            .map_or(&[][..], Vec::as_slice);
+        let begun = runs.partition_point(|(first, _)| *first <= slot);
+        runs[..begun]
+            .last()
+            .is_some_and(|(first, len)| slot - first < *len)
+    }
+}
+
+impl StoredConsumer {
+    fn read_part(&mut self, part: ConsumerPart, value: &[u8]) -> Result<(), String> {
+        match part {
+            ConsumerPart::Definition => {
+                let definition: StoredDefinition = decode(value)?;
+                self.config =
+                    json::parse(definition.config.as_bytes()).map_err(|error| error.description)?;
+                self.created_ms = definition.created_ms;
+            }
+            ConsumerPart::Progress => self.progress = decode(value)?,
+            ConsumerPart::Deliveries(_) => self
+                .deliveries
+                .extend(decode::<Vec<StoredDelivery>>(value)?),
+        }
+        Ok(())
+    }
+}
+
+impl Replay {
+    /// Begins with the keys and values of a stream's checkpoints. The error is for the operator.
+    pub fn new(
+        declared: StreamConfig,
+        entries: &[(Vec<u8>, Vec<u8>)],
+        now: Now,
+    ) -> Result<Replay, String> {
+        let mut header = None;
+        let mut config = declared.clone();
+        let mut stored = Stored::default();
+        for (key, value) in entries {
+            match postcard::from_bytes(key).map_err(|error| error.to_string())? {
+                Key::Header => header = Some(decode(value)?),
+                Key::Config => {
+                    config = StreamConfig::from_json(&decode::<String>(value)?)
+                        .map_err(|error| error.description)?;
+                }
+                Key::Page(page) => _ = stored.pages.insert(page, decode(value)?),
+                Key::Consumer(name, part) => {
+                    stored
+                        .consumers
+                        .entry(name.to_owned())
+                        .or_default()
+                        .read_part(part, value)?;
+                }
+            }
+        }
+
+        Ok(Replay {
+            stream: Stream::new(config),
+            declared,
+            header,
+            stored: Some(stored),
+            is_truncated: false,
+            now,
+        })
+    }
+
+    /// The leader epoch of the last checkpoint.
+    #[must_use]
+    pub fn leader_epoch(&self) -> Option<i32> {
+        self.header.map(|header| header.leader_epoch)
+    }
+
+    /// Says up to which sequence the log is still that of [`Replay::leader_epoch`]. If it has lost
+    /// messages, other ones take their sequences.
+    pub fn truncate(&mut self, last_sequence: Sequence) {
+        if let Some(header) = self
+            .header
+            .as_mut()
+            .filter(|header| header.last_sequence > last_sequence)
+        {
+            header.last_sequence = last_sequence;
+            self.is_truncated = true;
+        }
+    }
+
+    /// Adds the next committed message of the log.
+    pub fn add(&mut self, sequence: Sequence, time_ms: i64, publication: &Publication<'_>) {
+        if sequence > self.header.unwrap_or_default().last_sequence {
+            self.restore_checkpoint();
+        }
+        let stream = &mut self.stream;
+        stream
+            .ids
+            .expire(time_ms.saturating_sub(to_ms(stream.config.duplicate_window)));
+        let message = stream.describe(sequence, time_ms, publication);
+
+        let Some(stored) = &self.stored else {
+            return stream.commit(message);
+        };
+        if stored.has_message(sequence) {
+            stream
+                .index
+                .insert(sequence, &message.subject, message.facts);
+            stream
+                .expiry
+                .add(sequence, &message.subject, time_ms, message.lifetime);
+        } else if stream.index.len() > 0 {
+            stream.unfreed_bytes += stream.index.counted_bytes(message.facts);
+        }
+        stream.last_id = message.id;
+    }
+
+    /// Completes the state that the checkpoints describe, unless that has happened.
+    fn restore_checkpoint(&mut self) {
+        let Some(stored) = self.stored.take() else {
+            return;
+        };
+        let header = self.header.unwrap_or_default();
+        let stream = &mut self.stream;
+        stream
+            .index
+            .skip_to(header.last_sequence, header.last_time_ms);
+        stream.index.take_changed_pages();
+        for (page, runs) in stored.pages {
+            if runs != stream.stored_page(page) {
+                stream.index.mark_changed(page);
+            }
+        }
+
+        for stored in stored.consumers.into_values() {
+            let mut progress = stored.progress;
+            if self.is_truncated {
+                let clamp = |pair: SequencePair| SequencePair {
+                    stream_seq: pair.stream_seq.min(header.last_sequence),
+                    ..pair
+                };
+                progress = StoredProgress {
+                    delivered: clamp(progress.delivered),
+                    ack_floor: clamp(progress.ack_floor),
+                    snapshot_end: progress.snapshot_end.min(header.last_sequence),
+                };
+            }
+
+            let mut consumer = Consumer::restore(
+                stored.config,
+                stored.created_ms,
+                progress,
+                &stream.config,
+                &stream.index,
+                self.now,
+            );
+            for delivery in stored.deliveries {
+                consumer.restore_delivery(delivery, &stream.index, self.now);
+            }
+            if self.is_truncated {
+                consumer.mark_progress_changed();
+            }
+            stream
+                .consumers
+                .insert(Box::new(consumer), &mut stream.outputs);
+        }
+    }
+
+    /// Ends the replay of a log that begins at the sequence `first_kept`.
+    #[must_use]
+    pub fn finish(mut self, first_kept: Sequence) -> Stream {
+        self.restore_checkpoint();
+        let mut stream = self.stream;
+        stream.first_needed = first_kept;
+        // An operator may have trimmed the messages after the checkpoints.
+        stream.index.skip_to(first_kept - 1, 0);
+        if self.header.is_none() || self.is_truncated {
+            stream.require_config_stored();
+        }
+
+        // What has expired under the old configuration stays removed.
+        if stream.config != self.declared {
+            while stream
+                .next_expiry_ms()
+                .is_some_and(|end_ms| end_ms <= self.now.wall_ms)
+            {
+                stream.expire(self.now.wall_ms);
+            }
+            stream.reconfigure(self.declared);
+        }
+        stream
+    }
+}
