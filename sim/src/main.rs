@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 
 use crate::faults::FaultInjector;
 use crate::history::Output;
-use crate::plan::Plan;
+use crate::plan::{Plan, Workload};
 use crate::threads::SerialScheduler;
 use crate::world::World;
 
@@ -44,19 +44,25 @@ fn main() {
 /// deliveries and replicas.
 fn run() -> Result<()> {
     let seed = std::env::var("WALSER_SIM_SEED").context("run this with 'cargo xtask sim'")?;
-    random::set_seed(seed.parse()?);
+    let seed: u64 = seed.parse()?;
+    random::set_seed(seed);
 
     let has_flag = |flag: &str| std::env::args().any(|argument| argument == flag);
     let counts_syncs = has_flag("--syncs");
+    let holds_requests = has_flag("--hold-requests");
     let plan = Box::leak(Box::new(if counts_syncs {
         Plan::for_syncs()
-    } else if has_flag("--hold-requests") {
+    } else if holds_requests {
         Plan::for_late_requests()
     } else if has_flag("--stragglers") {
         Plan::for_stragglers()
     } else {
         Plan::random()
     }));
+    let has_fixed_workloads = counts_syncs || holds_requests;
+    if has_flag("--jetstream") || (Plan::is_jetstream_seed(seed) && !has_fixed_workloads) {
+        plan.workloads.push(Workload::JetStream);
+    }
     history::log(&format!("{plan:?}"));
     env::scheduler::install(Box::leak(Box::new(SerialScheduler {
         has_tiny_limits: plan.has_tiny_limits,

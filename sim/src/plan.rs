@@ -154,6 +154,12 @@ impl Plan {
         plan
     }
 
+    /// Whether `seed` gets the workload `JetStream`. One more draw would change the run of every
+    /// seed, so this takes a remainder that none of the older seeds of `seeds.txt` has.
+    pub(crate) fn is_jetstream_seed(seed: u64) -> bool {
+        seed % 12 == 7
+    }
+
     /// A plan in which stragglers lose committed records again and again. Each node has a replica
     /// of the workloads' topics. A node may also be drained, or lose its disk.
     pub(crate) fn for_stragglers() -> Plan {

@@ -9,10 +9,12 @@ mod connection;
 mod delays;
 mod groups;
 mod half_messages;
+mod jetstream;
 mod kafka;
 mod log;
 mod mirror;
 mod mqtt;
+mod nats;
 mod shares;
 mod stomp;
 mod tracker;
@@ -38,6 +40,7 @@ pub(crate) fn start(world: &World) -> &'static Clients {
             Workload::Delays => spawn(delays::run(clients)),
             Workload::Groups => spawn(groups::run(clients)),
             Workload::HalfMessages => spawn(half_messages::run(clients)),
+            Workload::JetStream => spawn(jetstream::run(clients)),
             Workload::Mqtt => spawn(mqtt::run(clients)),
             Workload::Purges => spawn(amqp::purges::run(clients)),
             Workload::Shares => spawn(shares::run(clients)),

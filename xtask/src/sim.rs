@@ -23,6 +23,7 @@ It also counts the syncs that each acknowledgement waits for.
   --hold-requests
                 makes each seed of a series fence nodes while they purge a queue
   --stragglers  makes each seed of a series cut the power of replicas that have not synced
+  --jetstream   adds the workload of JetStream to each seed
   --accept-late-requests
                 takes out the link's check, so some seeds of a series have to fail
   --twice       runs each twice, and demands the same hash
@@ -33,11 +34,14 @@ const SECONDS_MAX: &str = "300";
 
 /// The counters of the workloads and rare paths that the fixed seeds have to reach.
 const REQUIRED_COUNTERS: &str = "actors amqp delays groups half_messages kafka purges void_requests mqtt1 mqtt2 shares stomp transactions \
+    jetstream_jobs jetstream_publishes jetstream_removals jetstream_revisions \
     aborts awaited_replicas compactions demotions frees shrunk_logs hung_disks majorities promotions repairs repeated_requests restores snapshots takeovers truncations uploads";
 
 const ACCEPT_LATE: &str = "--accept-late-requests";
 
 const HOLD_REQUESTS: &str = "--hold-requests";
+
+const JETSTREAM: &str = "--jetstream";
 
 const STRAGGLERS: &str = "--stragglers";
 
@@ -99,6 +103,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "--from" => options.first_seed = Some(parse_number()?),
             ACCEPT_LATE => options.flags.push(ACCEPT_LATE),
             HOLD_REQUESTS => options.flags.push(HOLD_REQUESTS),
+            JETSTREAM => options.flags.push(JETSTREAM),
             STRAGGLERS => options.flags.push(STRAGGLERS),
             "--twice" => options.repetition = Repetition::Twice,
             "--help" | "-h" => {

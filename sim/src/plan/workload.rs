@@ -9,6 +9,7 @@ pub(crate) enum Workload {
     Delays,
     Groups,
     HalfMessages,
+    JetStream,
     Mqtt,
     Purges,
     Shares,
@@ -34,7 +35,7 @@ impl Workload {
     /// names it.
     pub(crate) fn protocol(self) -> &'static str {
         match self {
-            Workload::Actors => "nats",
+            Workload::Actors | Workload::JetStream => "nats",
             Workload::Amqp | Workload::Purges => "amqp",
             Workload::HalfMessages => "rocketmq-remoting",
             Workload::Mqtt => "mqtt",

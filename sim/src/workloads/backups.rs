@@ -19,8 +19,8 @@ use env::clock::{sleep, timeout};
 use super::clients::Clients;
 use super::connection::retry;
 use super::tracker::{DeliveryTracker, Guarantee};
-use super::{kafka, transactions};
-use crate::plan::{SHARED_DIR, Site};
+use super::{jetstream, kafka, transactions};
+use crate::plan::{SHARED_DIR, Site, Workload};
 use crate::{history, random};
 
 const TOPIC: &str = "accounts";
@@ -81,8 +81,12 @@ async fn run_or_kill<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
 
 async fn create_backup(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     let cluster = clients.connect(Site::Main).await;
-    let backup =
-        backup::create(&cluster, bucket, &Options::default(), &Progress::default()).await?;
+    let mut options = Options::default();
+    // A backup fails if records are deleted faster than it copies them.
+    if clients.plan.workloads.contains(&Workload::JetStream) {
+        options.selection.excluded = Vec::from(jetstream::TRIMMED_TOPICS.map(str::to_owned));
+    }
+    let backup = backup::create(&cluster, bucket, &options, &Progress::default()).await?;
     ensure!(
         backup.describe_missing_data().is_empty(),
         "{:?}",
