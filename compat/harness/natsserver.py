@@ -15,6 +15,9 @@ from harness.ports import free_port
 VERSION = "2.15.3"
 TOOL_VERSION = "0.5.0"
 BUILD_SECONDS_MAX = 1800
+# By default, nats-server acknowledges a message before it syncs.
+DEFAULT_JETSTREAM = 'jetstream { store_dir: "data" }'
+SYNCED_JETSTREAM = 'jetstream { store_dir: "data", sync_interval: always }'
 
 
 @dataclass
@@ -66,15 +69,15 @@ def start(work: Path, cleanup: ExitStack, settings: str = "") -> NatsServer:
     return NatsServer(ports, process.pid)
 
 
-def start_jetstream(work: Path, cleanup: ExitStack, count: int) -> list[NatsServer]:
-    """Starts a cluster whose streams sync each write."""
+def start_jetstream(work: Path, cleanup: ExitStack, count: int, jetstream: str = SYNCED_JETSTREAM) -> list[NatsServer]:
+    """Starts a cluster whose streams sync each write, unless `jetstream` has other settings."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
     routes = ", ".join(f'"nats://{it}"' for it in addresses)
     folders = [work / f"nats-{number}" for number in range(count)]
 
     nodes = []
     for folder, address in zip(folders, addresses, strict=True):
-        settings = [f"server_name: {folder.name}", 'jetstream { store_dir: "data", sync_interval: always }',
+        settings = [f"server_name: {folder.name}", jetstream,
                     f'cluster {{ name: peers, listen: "{address}", routes: [{routes}] }}']
         nodes.append(start(folder, cleanup, "\n".join(settings)))
     elected = re.compile("new metadata leader|Self is new JetStream cluster metadata leader")
