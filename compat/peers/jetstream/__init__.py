@@ -1,0 +1,1 @@
+"""Random JetStream programs, on Walser and on nats-server."""
