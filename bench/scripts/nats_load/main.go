@@ -1,4 +1,4 @@
-// The load of nats/bench.py, with nats.go. It prints the marks "empty", "begin" and "end", and then its figures as JSON.
+// The load of nats_speed.py and jetstream_speed.py, with nats.go. It prints the marks "empty", "begin" and "end", and then its figures as JSON.
 // After each mark it waits for a line, so that the server's CPU time and memory are read at that point.
 package main
 
@@ -18,9 +18,9 @@ import (
 )
 
 var (
-	address     = flag.String("address", "127.0.0.1:4222", "the server")
-	shape       = flag.String("shape", "requests", "requests, fan-out, events, idle or actors")
-	count       = flag.Int("count", 100, "subscribers, idle connections or actors")
+	address     = flag.String("address", "127.0.0.1:4222", "the server; for JetStream, all nodes with commas between them")
+	shape       = flag.String("shape", "requests", "requests, fan-out, events, idle or actors; for JetStream publishes, pulls, puts, gets, object-puts, object-gets or keys")
+	count       = flag.Int("count", 100, "subscribers, idle connections, actors or keys")
 	connections = flag.Int("connections", 1, "of the callers or publishers")
 	window      = flag.Int("window", 1, "operations in flight on each of them")
 	hasIDs      = flag.Bool("ids", false, "whether events have a Nats-Msg-Id")
@@ -120,7 +120,9 @@ func measure(lanes int, operation func(lane int)) figures {
 func main() {
 	flag.Parse()
 	run, isKnown := map[string]func() figures{
-		"requests": requests, "fan-out": fanOut, "events": events, "idle": idle, "actors": actors}[*shape]
+		"requests": requests, "fan-out": fanOut, "events": events, "idle": idle, "actors": actors,
+		"publishes": streamPublishes, "pulls": pulls, "puts": bucketPuts, "gets": bucketGets,
+		"object-puts": objectPuts, "object-gets": objectGets, "keys": manyKeys}[*shape]
 	if !isKnown {
 		log.Fatal("no such shape: ", *shape)
 	}
