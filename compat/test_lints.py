@@ -9,14 +9,14 @@ from harness.environments import COMPAT
 
 # mypy reads all of these in one run. A new package belongs here.
 PACKAGES = [
-    *(f"clients/{it}" for it in ("amqp10", "faithful", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas",
-                                       "stomp")),
+    *(f"clients/{it}" for it in ("amqp10", "faithful", "http_api", "jetstream", "mqtt", "nats", "notify", "pairs", "remoting",
+                                       "rocketmq", "schemas", "stomp")),
     *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slim.py", "slips")),
     *(f"tools/{it}" for it in ("balance", "export", "insight", "mirror", "outbox", "security", "tiers")),
     *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "guide/servers.py", "helm", "quickstart")),
     *(f"harness/{it}.py" for it in ("cases", "environments", "history", "isolation", "local_address", "natsserver", "ports", "preload",
                                        "results", "scenarios", "suite")),
-    *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq")),
+    *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq", "jetstream")),
     "conftest.py", "pinned_pytest.py",
 ]
 # Their modules have the same names as others, so each folder gets a run of its own.

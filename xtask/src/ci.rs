@@ -139,9 +139,11 @@ const QUEUES: Step = Step {
 };
 const NATS: Step = Step {
     name: "nats",
-    description: "nats-py on three nodes: the protocol, actors, pushes, rights, and the examples",
+    description: "nats-py on three nodes: the protocol, actors, pushes, rights, JetStream, and the examples",
     required_programs: &[&PYTHON],
-    run: || pytest::ci("clients/test_nats.py clients/test_nats_examples.py"),
+    run: || {
+        pytest::ci("clients/test_nats.py clients/test_nats_examples.py clients/test_jetstream.py")
+    },
 };
 const NOTIFY: Step = Step {
     name: "notify",

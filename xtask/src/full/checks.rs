@@ -260,6 +260,24 @@ const STEPS: &[&Step] = &[
         run: || pytest::full("clients/test_nats.py clients/test_nats_examples.py"),
     },
     &Step {
+        name: "jetstream",
+        description: "JetStream with nats-py and Kafka's clients, also under kills and ACLs",
+        required_programs: &[&PYTHON],
+        run: || pytest::full("clients/test_jetstream.py"),
+    },
+    &Step {
+        name: "jetstream-go",
+        description: "the JetStream tests of nats.go, for its new and its old API",
+        required_programs: &[&PYTHON],
+        run: || pytest::full("clients/test_jetstream_go.py"),
+    },
+    &Step {
+        name: "peers-jetstream",
+        description: "random JetStream programs beside nats-server",
+        required_programs: &[&PYTHON],
+        run: || pytest::full("peers/test_jetstream_programs.py"),
+    },
+    &Step {
         name: "peers-nats",
         description: "random client programs beside nats-server",
         required_programs: &[&PYTHON],
