@@ -24,7 +24,9 @@ def greeting(scene: Scene) -> None:
     expect("missing fields", {"server_id", "server_name", "version", "go", "host", "port"} - set(info), set())
     expect("a version of three numbers", bool(re.fullmatch(r"\d+\.\d+\.\d+", info["version"])) or info["version"], True)
     expect("proto, headers and max_payload", (info["proto"], info["headers"], info["max_payload"]), (1, True, MIB))
-    expect("jetstream", info.get("jetstream", False), False)
+    # The peer runs without JetStream.
+    is_walser = info["server_name"].startswith("walser-")
+    expect("jetstream and walser_version", (info.get("jetstream", False), "walser_version" in info), (is_walser, is_walser))
     client.hello()
     client.send("PING")
     expect("the first answer", getattr(client.next_frame(10), "line", None), "PONG")

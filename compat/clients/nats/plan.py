@@ -16,7 +16,7 @@ SCENARIOS = {
     "unanswered": 'A request to nobody gets "no responders".',
     "drain": "A worker drains under load, and no request is lost.",
     "micro": "The services API serves, reports errors, and answers `$SRV`.",
-    "jetstream": "The client reports that JetStream is absent, without a timeout.",
+    "jetstream": "The client finds JetStream.",
     "counter": "The client hosts durable counters, and a second worker finds their state.",
 }
 WALSER_ONLY = ("jetstream", "counter")

@@ -99,11 +99,8 @@ async def micro(scene: Scene) -> None:
 
 
 async def jetstream(scene: Scene) -> None:
-    try:
-        await (await scene.connect()).jetstream(timeout=PATIENCE_SECONDS).account_info()
-    except nats.js.errors.ServiceUnavailableError:
-        return
-    raise RuntimeError("expected that JetStream is unavailable")
+    account = await (await scene.connect()).jetstream(timeout=PATIENCE_SECONDS).account_info()
+    expect("the limit of streams", account.limits.max_streams, -1)
 
 
 async def counter(scene: Scene) -> None:

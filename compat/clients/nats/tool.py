@@ -124,7 +124,8 @@ def micro(scene: Scene) -> None:
 
 
 def jetstream(scene: Scene) -> None:
-    expect_in(output(start(scene, "stream", "list"), 1), "no responders")
+    # Without JetStream, the tool exits with 1.
+    nats(scene, "stream", "list")
 
 
 async def counter(scene: Scene) -> None:

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -195,12 +194,11 @@ func services() {
 	})
 }
 
-func absentJetStream() {
+func findJetStream() {
 	deadline, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if _, err := must(jetstream.New(caller)).AccountInfo(deadline); !errors.Is(err, jetstream.ErrJetStreamNotEnabled) {
-		log.Fatalf("expected that JetStream is not enabled, found %v", err)
-	}
+	account := must(must(jetstream.New(caller)).AccountInfo(deadline))
+	expect("the limit of streams", account.Limits.MaxStreams, -1)
 }
 
 func counter() {
@@ -225,6 +223,6 @@ func main() {
 	caller, host = connect(), connect()
 	map[string]func(){
 		"publish": publish, "wildcards": wildcards, "queue": queue, "headers": headers, "request": request, "parallel": parallel,
-		"unanswered": unanswered, "drain": drain, "micro": services, "jetstream": absentJetStream, "counter": counter,
+		"unanswered": unanswered, "drain": drain, "micro": services, "jetstream": findJetStream, "counter": counter,
 	}[os.Args[1]]()
 }

@@ -112,7 +112,8 @@ const scenarios: Record<string, () => Promise<void>> = {
   },
 
   async jetstream() {
-    expect("the error", (await failure(jetstreamManager(caller, { timeout })))?.name, "JetStreamNotEnabled");
+    const manager = await jetstreamManager(caller, { timeout });
+    expect("the limit of streams", (await manager.getAccountInfo()).limits.max_streams, -1);
   },
 
   async counter() {

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use async_nats::jetstream::context::AccountErrorKind;
 use async_nats::service::{self, ServiceExt};
 use async_nats::{
     Client, ConnectOptions, HeaderMap, Message, Request, RequestErrorKind, Subscriber,
@@ -257,7 +256,7 @@ impl Scene {
 
     async fn jetstream(&self) -> Result {
         let outcome = async_nats::jetstream::new(self.caller.clone()).query_account().await;
-        assert_eq!(outcome.err().map(|it| it.kind()), Some(AccountErrorKind::JetStreamUnavailable));
+        assert!(outcome.is_ok(), "{outcome:?}");
         Ok(())
     }
 
