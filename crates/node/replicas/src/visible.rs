@@ -275,4 +275,63 @@ mod tests {
         );
         assert_eq!(offsets, [2, 3, 4, 5, 7]);
     }
+
+    /// Reads a log with the offsets 0 to 5, whose two slices have one batch each.
+    fn read_without(removed: &[i64]) -> VisibleSlice {
+        let slice_at = |start: Offset| {
+            let mut batch = BatchBuilder::new(Codec::None).base_offset(start);
+            for _ in 0..3 {
+                batch.push(Timestamp(1), None, None, &[]);
+            }
+            slice_from_bytes(batch.build().unwrap().to_vec(), start, Offset(start.0 + 3))
+        };
+        let find_hidden = |_: &LogSlice| {
+            let ranges = removed
+                .iter()
+                .map(|&offset| Offset(offset)..Offset(offset + 1));
+            Ok(HiddenRecords {
+                aborted: Vec::new(),
+                removed: ranges.collect(),
+            })
+        };
+        let read_next = |next: Offset| (next == Offset(3)).then(|| slice_at(next));
+        remove_hidden_records(slice_at(Offset(0)), Offset(0), find_hidden, read_next).unwrap()
+    }
+
+    fn record_offsets(slice: &LogSlice) -> Vec<i64> {
+        let bytes = slice.load().unwrap();
+        let mut offsets = Vec::new();
+        for batch in batches(&bytes) {
+            let batch = batch.unwrap();
+            batch.check_crc().unwrap();
+            for record in batch.records(batch.record_section()) {
+                offsets.push(batch.header.base_offset.0 + i64::from(record.unwrap().offset_delta));
+            }
+        }
+        offsets
+    }
+
+    #[test]
+    fn removed_records_are_gaps_and_the_others_keep_their_offsets() {
+        let check = |removed: &[i64], expected: &[i64], next: i64| {
+            let visible = read_without(removed);
+            assert!(!visible.is_stand_in);
+            assert_eq!(record_offsets(&visible.slice), expected);
+            assert_eq!(visible.slice.next_offset, Offset(next));
+        };
+
+        check(&[], &[0, 1, 2], 3);
+        check(&[1], &[0, 2], 3);
+        check(&[0, 2], &[1], 3);
+        check(&[0, 1, 2], &[3, 4, 5], 6);
+        check(&[0, 1, 2, 4], &[3, 5], 6);
+    }
+
+    #[test]
+    fn a_placeholder_moves_a_consumer_past_records_that_are_all_removed() {
+        let visible = read_without(&[0, 1, 2, 3, 4, 5]);
+        assert!(visible.is_stand_in);
+        assert_eq!(record_offsets(&visible.slice), [5]);
+        assert_eq!(visible.slice.next_offset, Offset(6));
+    }
 }

@@ -216,4 +216,54 @@ mod tests {
             expected
         );
     }
+
+    #[test]
+    fn a_record_whose_key_is_no_subject_gets_the_name_of_its_stream() {
+        for (key, expected) in [
+            (Some(&b"a.b"[..]), "a.b"),
+            (Some(b"a.*"), "S"),
+            (Some(b"a b"), "S"),
+            (Some(b"\xff"), "S"),
+            (Some(b"_INBOX.x.1"), "S"),
+            (Some(b""), "S"),
+            (None, "S"),
+        ] {
+            let record = Record {
+                key,
+                ..Record::default()
+            };
+            let message = StreamRecord::new("S", &record);
+            assert_eq!(message.subject, expected);
+            assert!(message.headers.is_empty());
+            assert!(message.payload.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_stream_returns_a_message_as_it_was_published_without_the_headers_of_the_broker() {
+        let own = "Content-Type: a/b\r\ncontent-type: c/d\r\nmqtt.retain: 1\r\nnats.x: 2\r\n\
+                   A: 3\r\nA: 4\r\n\r\n";
+        let headers = format!("NATS/1.0\r\nWalser-Principal: admin\r\n{own}");
+        let published = Message {
+            subject: "a.b",
+            reply: "",
+            headers: headers.as_bytes(),
+            payload: b"hello",
+        };
+        let mut batch = BatchBuilder::new(Codec::None);
+        append_message(&mut batch, Timestamp(1), &published, Spelling::Kept);
+
+        let bytes = batch.build().unwrap();
+        let record = parse_record(Batch::parse(&bytes).unwrap().record_section());
+        let message = StreamRecord::new("S", &record);
+        assert_eq!(message.payload, b"hello");
+
+        let publication = message.publication();
+        assert_eq!(publication.subject, "a.b");
+        assert_eq!(publication.payload_len, 5);
+        assert_eq!(
+            str::from_utf8(publication.headers).unwrap(),
+            format!("NATS/1.0\r\n{own}")
+        );
+    }
 }

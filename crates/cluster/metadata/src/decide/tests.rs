@@ -7,6 +7,7 @@ mod guards;
 mod mirrors;
 mod moves;
 mod schedules;
+mod streams;
 mod tiers;
 
 use env::sim::SimRandom;

@@ -277,6 +277,15 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "01 20 100102030405060708090a0b0c0d0e0f10 02 04 0a",
         ),
+        (
+            MetadataRecord::Stream(Box::new(crate::streams::StreamDeclaration {
+                topic,
+                subjects: vec![text("a.*")],
+                config: text("{}"),
+                created_ms: 1_000,
+            })),
+            "01 30 100102030405060708090a0b0c0d0e0f10 01 03612e2a 027b7d d00f",
+        ),
     ]
 }
 
@@ -296,7 +305,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 32, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 33, "every kind of record needs a sample");
 }
 
 #[test]
