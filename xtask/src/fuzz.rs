@@ -42,7 +42,7 @@ const COVERAGE_FLAGS: [&str; 7] = [
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of
 /// the crates.
-const NETWORK_TARGETS: [&str; 18] = [
+const NETWORK_TARGETS: [&str; 19] = [
     "amqp",
     "batch",
     "codec",
@@ -51,6 +51,7 @@ const NETWORK_TARGETS: [&str; 18] = [
     "frame",
     "group_record",
     "grpc",
+    "jetstream",
     "moving",
     "mqtt",
     "nats",
