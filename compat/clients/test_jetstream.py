@@ -14,7 +14,7 @@ PACKAGE = "clients.jetstream"
 PORTABLE = [f"portable.{name}" for name in ("conditions", "key_value", "objects", "pull", "push", "raised_limits", "bad_json")]
 TOPICS = [f"topics.{name}" for name in ("example", "gaps", "kafka_writes", "kafka_is_refused", "refusals")]
 # Each of these gets nodes of its own.
-ALONE = {"kills.restart": BOTH, "kills.failover": THREE, "permissions.acls": BOTH}
+ALONE = {"kills.restart": BOTH, "kills.failover": THREE, "permissions.acls": BOTH, "views.operator": BOTH}
 MARKS = {1: [], 3: ["ci"], PEER: ["go"]}
 
 

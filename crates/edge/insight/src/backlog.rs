@@ -16,12 +16,13 @@ use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes, page_rang
 use crate::protocol::{Backlog, ReaderBacklog};
 use crate::rankings::read_page;
 
-const BACKLOG_KINDS: [&str; 8] = [
+const BACKLOG_KINDS: [&str; 9] = [
     "group",
     "share-group",
     "queue",
     "mqtt-session",
     "mqtt-share",
+    "jetstream",
     "reminders",
     "notices",
     "mirror",

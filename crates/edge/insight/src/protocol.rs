@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Backlog {
-    /// `group`, `share-group`, `queue`, `mqtt-session`, `mqtt-share`, `reminders`, `notices` or `mirror`.
+    /// `group`, `share-group`, `queue`, `mqtt-session`, `mqtt-share`, `jetstream`, `reminders`, `notices` or `mirror`.
     pub kind: String,
     /// Its name.
     pub reader: String,

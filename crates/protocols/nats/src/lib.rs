@@ -45,6 +45,7 @@ pub fn attach(gateway: &Gateway) {
     router.serve_group_feeds();
     router.start_jetstream();
     driver::state::serve_state_requests(internal_client);
+    metrics::register_stream_host(&router);
     gateway.attach_extension(&router);
     insight::register_protocol(gateway, Arc::new(driver::inspect::SubjectInspector(router)));
     gateway.register_admin_handler::<admin::request::NatsRequest>();

@@ -1,11 +1,13 @@
-//! What this process counts of the messages on subjects.
+//! What this process counts of the messages on subjects, and of its streams.
 
 use crate::driver::shards::HostedActors;
 use actors::ServiceStats;
 use broker::activity::drops::{self, DropDetails};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
+use parking_lot::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
 
 /// Open NATS connections.
 pub(crate) static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
@@ -18,6 +20,25 @@ pub(crate) static SLOW_CONSUMERS: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; DropReason::ALL.len()] =
     [const { AtomicU64::new(0) }; DropReason::ALL.len()];
+
+/// The nodes of this process. A scrape has no other way to their streams.
+static STREAM_HOSTS: Mutex<Vec<Weak<dyn StreamHost>>> = Mutex::new(Vec::new());
+
+/// A node that leads streams of JetStream.
+pub(crate) trait StreamHost: Send + Sync {
+    /// Adds the streams that it leads now.
+    fn add_stream_totals(&self, totals: &mut StreamTotals);
+}
+
+/// The sums over some streams.
+#[derive(Default)]
+pub(crate) struct StreamTotals {
+    pub streams: usize,
+    pub consumers: usize,
+    pub messages: u64,
+    pub bytes: u64,
+    pub index_bytes: usize,
+}
 
 /// Why a message was not delivered or stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +94,11 @@ pub static METRICS: &[Metric] = &[
         |_, out| out.add_unlabeled(SLOW_CONSUMERS.load(Relaxed))),
     counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped)
         .panel("NATS drops", "reason"),
+    gauge("walser_jetstream_streams", "Streams of JetStream that this node leads.", |_, out| out.add_unlabeled(stream_totals().streams)),
+    gauge("walser_jetstream_consumers", "The consumers of those streams.", |_, out| out.add_unlabeled(stream_totals().consumers)),
+    gauge("walser_jetstream_messages", "The messages that those streams hold.", |_, out| out.add_unlabeled(stream_totals().messages)),
+    gauge("walser_jetstream_bytes", "The size of those messages, as max_bytes counts it.", |_, out| out.add_unlabeled(stream_totals().bytes)),
+    gauge("walser_jetstream_index_bytes", "The memory of the indexes of those streams.", |_, out| out.add_unlabeled(stream_totals().index_bytes)),
     gauge("walser_actors", "Live actors that this node coordinates.", |scrape, out| out.add_unlabeled(actor_totals(scrape).0.live)),
     gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |scrape, out| out.add_unlabeled(actor_totals(scrape).0.waiting)),
     gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",
@@ -83,6 +109,23 @@ fn dropped(_: &Scrape, out: &mut Samples<'_>) {
     for (reason, label) in DropReason::ALL {
         out.add(&[("reason", label)], reason.total());
     }
+}
+
+/// Counts the streams of a node in the metrics, for as long as the node exists.
+pub(crate) fn register_stream_host<H: StreamHost + 'static>(host: &Arc<H>) {
+    let host: Weak<H> = Arc::downgrade(host);
+    let mut hosts = STREAM_HOSTS.lock();
+    hosts.retain(|earlier| earlier.strong_count() > 0);
+    hosts.push(host);
+}
+
+fn stream_totals() -> StreamTotals {
+    let hosts = Vec::from_iter(STREAM_HOSTS.lock().iter().filter_map(Weak::upgrade));
+    let mut totals = StreamTotals::default();
+    for host in hosts {
+        host.add_stream_totals(&mut totals);
+    }
+    totals
 }
 
 /// The stats of all services on this node together, and the memory of what their actors have

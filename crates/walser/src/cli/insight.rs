@@ -44,8 +44,8 @@ pub(crate) struct CloseArgs {
 pub(crate) struct BacklogArgs {
     /// Only consumers whose name contains this text.
     pub(crate) text: Option<String>,
-    /// Only consumers of this kind: group, share-group, queue, mqtt-session, mqtt-share, reminders,
-    /// notices or mirror.
+    /// Only consumers of this kind: group, share-group, queue, mqtt-session, mqtt-share, jetstream,
+    /// reminders, notices or mirror.
     #[arg(long)]
     pub(crate) kind: Option<String>,
     /// Only consumers of this topic.

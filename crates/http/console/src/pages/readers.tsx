@@ -11,6 +11,7 @@ export const KINDS: Record<string, string> = {
   queue: "AMQP queue",
   "mqtt-session": "MQTT session",
   "mqtt-share": "MQTT shared subscription",
+  jetstream: "JetStream consumer",
   reminders: "reminders",
   notices: "notifications",
   mirror: "mirror",

@@ -1,5 +1,5 @@
-//! Subjects and reminders in the views of `insight`. A plain subscriber has no backlog, because
-//! nothing is kept for it.
+//! Subjects, reminders and JetStream's consumers in the views of `insight`. A plain subscriber has
+//! no backlog, because nothing is kept for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway, Kind, Result};
 use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
-    Inspect, Inspector, Question, ReaderBacklog, RequiredPermission, RouteOutcome, RoutePlan,
-    RouteStep,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Question, ReaderBacklog,
+    RequiredPermission, RouteOutcome, RoutePlan, RouteStep,
 };
 use subjects::service::Mode;
 
@@ -27,8 +27,8 @@ pub(crate) struct SubjectInspector(pub Arc<SubjectRouter>);
 
 impl Inspect for SubjectInspector {
     /// Reports the reminders (stored timers) of this node's actors as one consumer for each
-    /// service, whose backlog counts them as running, due or delayed. Reports nothing unless
-    /// `includes_all` is set.
+    /// service, whose backlog counts them as running, due or delayed. Reports them only if
+    /// `includes_all` is set. The consumers of this node's streams follow.
     fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
@@ -72,8 +72,18 @@ impl Inspect for SubjectInspector {
                             .min();
                     }
                 });
-            services.into_values().collect()
+
+            let consumers = self.0.jetstream_backlogs(includes_all).await;
+            services.into_values().chain(consumers).collect()
         })
+    }
+
+    fn delivery_statuses<'a>(
+        &'a self,
+        _: &'a Inspector,
+        location: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
+        Box::pin(async move { self.0.jetstream_statuses(location) })
     }
 
     /// Explains whether the ACLs allow an action on NATS subjects. `None` if the query is about

@@ -13,6 +13,7 @@ mod consuming;
 mod deliveries;
 mod hosted;
 mod hosting;
+mod inspection;
 mod loading;
 pub(crate) mod publishing;
 pub(crate) mod requests;

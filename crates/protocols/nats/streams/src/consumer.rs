@@ -5,6 +5,7 @@
 
 mod acknowledging;
 mod cursor;
+pub(crate) mod inspection;
 mod pulls;
 mod push;
 mod serving;

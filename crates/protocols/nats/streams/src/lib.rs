@@ -26,6 +26,7 @@ mod time;
 pub use checkpoint::{Change, Checkpoint, Urgency};
 pub use config::consumer::ConsumerConfig;
 pub use config::stream::{Compression, Storage, StreamConfig};
+pub use consumer::inspection::{ConsumerBacklog, ConsumerSummary, MessageState, MessageStatus};
 pub use endpoint::{ConsumerOperation, Endpoint, StreamOperation};
 pub use errors::ApiError;
 pub use output::{Audience, Output, Readiness, status};

@@ -8,6 +8,7 @@ pub(crate) mod admission;
 pub(crate) mod consuming;
 mod expiry;
 pub(crate) mod finding;
+mod inspection;
 pub(crate) mod management;
 mod managing_consumers;
 pub(crate) mod replay;

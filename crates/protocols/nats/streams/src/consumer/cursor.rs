@@ -115,6 +115,20 @@ impl Cursor {
         None
     }
 
+    /// The next message, without keeping the result of the search.
+    pub fn first<'a>(&self, index: &'a MessageIndex) -> Option<Indexed<'a>> {
+        if self.pending == 0 {
+            return None;
+        }
+        let mut upcoming = self.upcoming.iter();
+        upcoming
+            .find_map(|sequence| index.get(*sequence))
+            .or_else(|| {
+                let found = index.next_matching(&self.filters, self.searched_end, 1);
+                index.get(*found.first()?)
+            })
+    }
+
     /// Moves past the message of [`Cursor::peek`].
     pub fn advance(&mut self) {
         if let Some(sequence) = self.upcoming.pop_front() {

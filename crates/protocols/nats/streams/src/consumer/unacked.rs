@@ -68,6 +68,19 @@ impl Unacked {
         self.due.first().copied()
     }
 
+    pub fn due_count(&self) -> usize {
+        self.due.len()
+    }
+
+    pub fn is_due(&self, sequence: Sequence) -> bool {
+        self.due.contains(&sequence)
+    }
+
+    /// How often a message was delivered, if it is exhausted.
+    pub fn exhausted_delivery_count(&self, sequence: Sequence) -> Option<u64> {
+        self.exhausted.get(&sequence).map(|delivery| delivery.count)
+    }
+
     pub fn next_deadline(&self) -> Option<i64> {
         self.deadlines.first().map(|(due_ms, _)| due_ms)
     }

@@ -1,0 +1,67 @@
+"""What an operator sees of streams and their consumers."""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from urllib.request import urlopen
+
+from nats.js.api import AckPolicy
+
+from clients.jetstream.scene import Scene, fetch
+from harness.lab import PATIENCE_SECONDS, expect, until
+
+
+async def expect_soon(what: str, probe: Callable[[], object], wanted: object) -> None:
+    """Waits for a value, because a node uses its count of the backlogs again for a while."""
+    with suppress(RuntimeError):
+        await asyncio.to_thread(until, what, lambda: probe() == wanted, PATIENCE_SECONDS / 2)
+    expect(what, probe(), wanted)
+
+
+async def operator(scene: Scene) -> None:
+    """The backlog, a trace, the metrics and the previews of a deletion agree with what a client has done."""
+    lab, name = scene.lab, scene.name
+
+    def backlogs() -> dict[str, tuple[int, int, int]]:
+        rows = lab.walser("backlog", "--kind=jetstream")["items"]
+        return {row["reader"]: (row["waiting"], row["in_flight"], row["consumers"]) for row in rows}
+
+    def trace(token: str, consumer: str) -> Any:
+        events = lab.walser("message", "trace", f"{name}.{token}", f"--topic={name}")
+        return next(event for event in events if event["reader"] == consumer)
+
+    began_ms = time.time() * 1000 - 1000
+    await scene.add_stream()
+    await scene.publish("abcd")
+    await scene.js.add_consumer(name, durable_name="worker", ack_policy=AckPolicy.EXPLICIT, ack_wait=600, max_deliver=1)
+    await scene.js.add_consumer(name, durable_name="audit", ack_policy=AckPolicy.EXPLICIT, filter_subject=f"{name}.d")
+    await scene.js.subscribe(f"{name}.a", durable="pushed", manual_ack=True)
+    acknowledged, rejected, _ = await fetch(await scene.js.pull_subscribe_bind("worker", name), 3)
+    await rejected.nak()
+    await acknowledged.ack_sync(PATIENCE_SECONDS)
+
+    await expect_soon("the backlogs", backlogs, {"worker": (1, 1, 0), "audit": (1, 0, 0), "pushed": (0, 1, 1)})
+    with urlopen(f"http://{lab.http[0]}/api/v1/backlogs?kind=jetstream") as response:
+        rows = json.load(response)["items"]
+    expect("the oldest messages over HTTP", [began_ms < row["oldest"] < time.time() * 1000 for row in rows], [True] * 3)
+
+    events = [trace(token, "worker") for token in "abcd"]
+    expect("the worker's events", [(event["event"], event["attempt"]) for event in events],
+           [("done", None), ("done", 1), ("held", 1), ("waiting", None)])
+    expect("why it is done", [event["detail"].split()[0] for event in events[:2]], ["acknowledged,", "exhausted:"])
+    expect("the events behind a filter", [trace(token, "audit")["event"] for token in "ad"], ["skipped", "waiting"])
+
+    size = (await scene.js.stream_info(name)).state.bytes
+    expect("the gauges", [lab.metric(f"walser_jetstream_{gauge}") for gauge in ("streams", "consumers", "messages", "bytes")],
+           [1, 3, 4, size])
+    expect("whether the index takes memory", lab.metric("walser_jetstream_index_bytes") > 0, True)
+    series = f'walser_backlog_in_flight{{kind="jetstream",reader="worker",topic="{name}"}}'
+    await expect_soon("the worker's gauge", lambda: lab.metric(series), 1)
+
+    line = f"jetstream 'worker' on topic {name}: 1 waiting, 1 in flight"
+    for command in (["delete", name], ["trim", name, "--before=4"]):
+        preview = lab.run("topic", *command, "--dry-run").stderr
+        expect(f"whether the preview {preview!r} counts the worker's messages", line in preview, True)
