@@ -1,4 +1,4 @@
-"""The processes of the ways, and what the cluster needs for them: topics, queues, groups and services."""
+"""The processes of the ways, and what the cluster needs for them: topics, queues, streams, groups and services."""
 
 import os
 import signal
@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from clients.remoting import builds
-from faults.contract import api, history
+from faults.contract import api, history, streams
 from faults.contract.history import History
 from faults.contract.machine import SHIM, Machine
 from faults.contract.ways import table
@@ -108,7 +108,10 @@ def _provide(node: Machine, way: Way, lane: str) -> None:
         node.web("POST amqp/queues", {"vhost": "/", "name": name, "arguments": {"x-queue-type": "stream"}})
     elif way.store == table.QUEUE:
         queue(name, {})
-    if way.store != table.INTERNAL:
+    if way.store == table.STREAM:
+        # With one message in flight, a reader's new connection cannot overtake what its old one holds.
+        streams.provide(node, name, max_ack_pending=1)
+    elif way.store != table.INTERNAL:
         is_delayed = way.name in ("delayed", "rocketmq", "remoting")
         topic(name, {"max.message.bytes": str(table.MESSAGE_BYTES_MAX)} | ({"delivery.delay": "true"} if is_delayed else {}))
     if way.name == "share-group":

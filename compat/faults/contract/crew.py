@@ -1,6 +1,6 @@
 """The process of three equal workers, one at each node: `crew.py KIND HOST...`. It prints a worker's number for each job that it takes.
 
-The topic, queue or subject of the jobs is `jobs-KIND`. The driver sends them, and ends the process by closing its input.
+The topic, queue, stream or subject of the jobs is `jobs-KIND`. The driver sends them, and ends the process by closing its input.
 """
 
 import asyncio
@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -125,10 +126,24 @@ def nats_member(worker: Worker) -> None:
     asyncio.run(serve())
 
 
+def pull_consumer(worker: Worker) -> None:
+    """Of one durable JetStream consumer. It pulls again when it is done."""
+    async def serve() -> None:
+        connection = await nats.connect(f"nats://{worker.host}:4222")
+        consumer = await connection.jetstream().pull_subscribe_bind(worker.jobs, worker.jobs)
+        while True:
+            with suppress(TimeoutError):
+                for message in await consumer.fetch(1, HELD_SECONDS):
+                    worker.work(message.data)
+                    await message.ack()
+
+    asyncio.run(serve())
+
+
 WORKERS: dict[str, Callable[[Worker], None]] = {
     "share-group": share_consumer, "rocketmq-push": push_consumer, "rocketmq-simple": simple_consumer, "mqtt-share": mqtt_member,
     "amqp091": amqp091_consumer, "amqp10": amqp10_receiver, "stomp": stomp_subscriber, "nats-plain": nats_member,
-    "nats-stored": nats_member,
+    "nats-stored": nats_member, "jetstream": pull_consumer,
 }
 
 

@@ -22,6 +22,7 @@ ROWS = {
     "mqtt-share": ("mqtt-share", "$share/workers/{}/#"),
     **dict.fromkeys(["amqp091", "amqp-commit", "amqp10", "stomp"], ("queue", "{}")),
     "queue-letter": ("queue", "{}-dead"),
+    "jetstream": ("jetstream", "{}"),
     "actor": ("reminders", outside.SERVICE),
     "notice": ("notices", HOOK),
 }

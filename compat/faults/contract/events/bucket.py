@@ -17,8 +17,10 @@ from faults.contract.ways import table
 AWAY = Trouble("cannot use", "bucket", "walser_bucket_failing")
 LOST = Trouble("lost object", "lost_object", "lost_object")
 HELD = Trouble("Retention deletes nothing", "retention_held", "retention_held")
-# A live reader is never so far behind. The messages of a queue leave the disk only if its topic has a retention of its own.
-TIERED = {"remote.storage.enable": "true", "retention.ms": "86400000", "local.retention.ms": "3000", "file.delete.delay.ms": "0"}
+# A live reader is never so far behind.
+TIERED = {"remote.storage.enable": "true", "local.retention.ms": "3000", "file.delete.delay.ms": "0"}
+# The messages of a queue leave the disk only if its topic has a retention of its own.
+RETENTION = {"retention.ms": "86400000"}
 PASSWORD = "WALSER_BACKUP_PASSWORD=a password for tests"
 
 
@@ -37,8 +39,11 @@ def give_bucket(stage: Stage) -> None:
 def tier_all(stage: Stage) -> None:
     """Creates the topics of all ways as tiered ones."""
     clients.provide(stage.nodes[0], stage.ways)
-    for topic in (it for way in stage.ways for it in way.topics()):
-        stage.nodes[0].web(f"PATCH topics/{topic}/settings", {"changes": TIERED})
+    for way in stage.ways:
+        # The topic of a JetStream stream cannot have a retention.
+        changes = TIERED if way.store == table.STREAM else TIERED | RETENTION
+        for topic in way.topics():
+            stage.nodes[0].web(f"PATCH topics/{topic}/settings", {"changes": changes})
 
 
 def move_out(stage: Stage, node: Machine) -> None:

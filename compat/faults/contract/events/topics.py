@@ -3,9 +3,10 @@
 import struct
 import time
 from contextlib import suppress
+from http import HTTPStatus
 
 from faults.chaos import messages
-from faults.contract import clients, guarantees, history
+from faults.contract import api, clients, guarantees, history
 from faults.contract.events.event import Event
 from faults.contract.events.operators import outgrow
 from faults.contract.history import Span
@@ -25,6 +26,20 @@ WEAKENINGS = ("cleanup.policy=delete", "durability=relaxed")
 def topics_of(stage: Stage, lanes: tuple[str, ...] = table.LANES) -> list[str]:
     """The topics of all ways."""
     return [topic for way in stage.ways for topic in way.topics(lanes)]
+
+
+def alterable_topics(stage: Stage, lanes: tuple[str, ...] = table.LANES) -> list[str]:
+    """Those that a person can create and change. A JetStream stream creates its own topic, and fixes its partitions and retention."""
+    return [topic for way in stage.ways if way.store != table.STREAM for topic in way.topics(lanes)]
+
+
+def expect_streams_to_refuse(stage: Stage, node: Machine, request: str, body: object, rule: int) -> None:
+    """Sends a change to the topic of each JetStream stream. The braces in `request` stand for the topic."""
+    for way in (it for it in stage.ways if it.store == table.STREAM):
+        for topic in way.topics():
+            answer = api.ask(node.host, request.format(topic), body)
+            if answer.status != HTTPStatus.BAD_REQUEST:
+                stage.blame(rule, f"`{request.format(topic)}` with {body} is not refused, and has the status {answer.status}", [way])
 
 
 def users_of(stage: Stage, internal: str) -> list[Way]:
@@ -81,9 +96,10 @@ def make_again(stage: Stage, node: Machine) -> None:
 
 
 def overtake(stage: Stage, node: Machine) -> None:
-    """A retention that a person has set deletes the backlog."""
-    began, topics = time.monotonic(), topics_of(stage, (table.WAITING,))
+    """A retention that a person has set deletes the backlog. A JetStream stream has to refuse it, and keep its messages."""
+    began, topics = time.monotonic(), alterable_topics(stage, (table.WAITING,))
     dropped, before = lose_backlog(stage), stage.drops()
+    expect_streams_to_refuse(stage, node, "PATCH topics/{}/settings", {"changes": {"retention.ms": "1"}}, guarantees.DELIVERED)
     for topic in topics:
         node.web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": "1"}})
 
@@ -95,7 +111,8 @@ def overtake(stage: Stage, node: Machine) -> None:
     for topic in topics:
         node.web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": "-1"}})
     stage.whole()
-    stage.give_up(Span(began, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
+    overtaken = [it for it in stage.ways if it.lane(table.WAITING) in topics and it.name != "retained"]
+    stage.give_up(Span(began, time.monotonic()), overtaken)
     stage.tell("work")
     stage.go_on("after retention")
     stage.catch_up()
@@ -104,14 +121,14 @@ def overtake(stage: Stage, node: Machine) -> None:
 
 def ask_first(stage: Stage) -> None:
     """A Kafka client asks for each topic, which creates it."""
-    for topic in topics_of(stage):
+    for topic in alterable_topics(stage):
         stage.nodes[0].ask(messages.METADATA, 7, struct.pack(">i", 1) + messages.string(topic) + b"\1")
     keep_streams(stage, were_made_first=True)
 
 
 def create_first(stage: Stage) -> None:
     """A person creates each topic, and chooses no retention."""
-    for topic in topics_of(stage):
+    for topic in alterable_topics(stage):
         stage.nodes[0].web("POST topics", {"name": topic, "partitions": 1})
     keep_streams(stage, were_made_first=True)
 
@@ -155,11 +172,12 @@ def check_internal(stage: Stage, node: Machine) -> None:
 
 
 def grow(stage: Stage, node: Machine) -> None:
-    """Keys move to other partitions, so the order across the change is not promised."""
-    stage.ways[:] = [it._replace(is_ordered=False) for it in stage.ways]
+    """Keys move to other partitions, so the order across the change is not promised. A JetStream stream has to refuse."""
+    expect_streams_to_refuse(stage, node, "POST topics/{}/partitions", {"total": 3}, guarantees.NOT_DELIVERED)
+    stage.ways[:] = [it if it.store == table.STREAM else it._replace(is_ordered=False) for it in stage.ways]
     for worker, way in zip(stage.clients, stage.ways, strict=True):
         worker.way = way
-    for topic in topics_of(stage):
+    for topic in alterable_topics(stage):
         node.web(f"POST topics/{topic}/partitions", {"total": 3})
     stage.whole()
     stage.go_on("with more partitions")

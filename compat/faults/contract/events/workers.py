@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 
 from faults.bounds import crowd, frames
-from faults.contract import clients, guarantees
+from faults.contract import clients, guarantees, streams
 from faults.contract.events.event import Event
 from faults.contract.machine import Machine
 from faults.contract.stage import Stage
@@ -50,7 +50,9 @@ class Workers:
 
 def provide(node: Machine, crew: Crew, queue_arguments: dict[str, object]) -> None:
     """One partition gives the broker the least to spread."""
-    if crew.kind != "nats-plain":
+    if table.WAYS[crew.way].store == table.STREAM:
+        streams.provide(node, crew.jobs, max_ack_pending=JOBS)
+    elif crew.kind != "nats-plain":
         node.web("POST topics", {"name": crew.jobs, "partitions": 1})
     if table.WAYS[crew.way].store == table.QUEUE:
         node.web("POST amqp/queues", {"vhost": "/", "name": crew.jobs, "arguments": queue_arguments})

@@ -8,17 +8,18 @@ from typing import NamedTuple
 # A way has two lanes, each with a writer, a reader and a topic of its own. The reader of the second is away during an event.
 LIVE, WAITING = "live", "waiting"
 LANES = (LIVE, WAITING)
-# Where a way keeps its messages: in a topic, in the topic of a queue, or in an internal topic only.
-TOPIC, QUEUE, INTERNAL = "topic", "queue", "internal"
+# Where a way keeps its messages: in a topic, in the topic of a queue or of a JetStream stream, or in an internal topic only.
+TOPIC, QUEUE, STREAM, INTERNAL = "topic", "queue", "stream", "internal"
 
 OFFSETS = "__consumer_offsets"
 TRANSACTIONS = "__transaction_state"
 SHARES = "__share_group_state"
 SESSIONS = "__mqtt_state"
 ACTORS = "__actors"
+JETSTREAM = "__jetstream"
 NOTICES = "__notify"
 SCHEMAS = "__schemas"
-INTERNAL_TOPICS = (OFFSETS, TRANSACTIONS, SHARES, SESSIONS, ACTORS, NOTICES, SCHEMAS)
+INTERNAL_TOPICS = (OFFSETS, TRANSACTIONS, SHARES, SESSIONS, ACTORS, JETSTREAM, NOTICES, SCHEMAS)
 AMQP_DROPS, MQTT_DROPS = "walser_amqp_dropped_total", "walser_mqtt_dropped_total"
 SHARE_DROPS = "walser_group_dropped_total"
 # Users whose names begin so have only a password hash of RabbitMQ.
@@ -97,6 +98,7 @@ WAYS = {it.name: it for it in [
     Way("stored-event", "nats", "nats-py", "subjects.Stored", "too large", is_once=True, is_ordered=True),
     Way("actor", "nats", "nats-py", "subjects.Actor", "state too large", INTERNAL, messages_in=(ACTORS,), is_once=True,
         is_ordered=True),
+    Way("jetstream", "nats", "nats-py", "jetstream.Pull", "too large", STREAM, (JETSTREAM,), is_once=True, is_ordered=True),
     Way("notice", "http", "http.client", "web.Notice", "cancelled, or not due", INTERNAL, messages_in=(NOTICES,), is_once=True),
     Way("schema", "http", "http.client", "web.Schema", "invalid", INTERNAL, messages_in=(SCHEMAS,), is_once=True),
     Way("delayed", "kafka", "librdkafka", "kafka.Delayed", "not due", progress_in=(OFFSETS,), is_once=True),
@@ -123,7 +125,7 @@ class Crew(NamedTuple):
 
 
 CREWS = {it.kind: it for it in [
-    *(Crew(way, way) for way in ("share-group", "mqtt-share", "amqp091", "amqp10", "stomp")),
+    *(Crew(way, way) for way in ("share-group", "mqtt-share", "amqp091", "amqp10", "stomp", "jetstream")),
     Crew("rocketmq-push", "rocketmq"), Crew("rocketmq-simple", "rocketmq"),
     Crew("nats-plain", "stored-event"), Crew("nats-stored", "stored-event"),
 ]}
