@@ -23,6 +23,10 @@ impl Audience for Clients {
     fn of_deliver_subject(&self, _: &str, _: &str) -> Readiness {
         Readiness::Ready
     }
+
+    fn may_receive(&self, _: &str, _: &str, _: &str) -> bool {
+        true
+    }
 }
 
 impl Caller for Clients {

@@ -15,6 +15,7 @@ PLACEMENT = "Walser refuses `placement`."
 SCHEDULES = "Walser refuses message schedules."
 PRIORITY_GROUPS = "Walser refuses priority groups."
 SAMPLING = "Walser refuses `sample_freq`."
+MILLISECONDS = "It needs a start time one nanosecond after a message. Walser's timestamps have milliseconds."
 ERASURE = "Walser refuses to delete a message without `no_erase`, because it does not overwrite the bytes."
 
 IN_BOTH_SUITES = {
@@ -78,6 +79,7 @@ EXPECTED = {
         "TestJetStreamRePublish": REPUBLISH,
         "TestJetStreamStreamInfoAlternates": MIRRORS,
         "TestJetStreamStreamMirror": MIRRORS,
+        "TestJetStreamSubscribe_DeliverPolicy/deliver.starttime": MILLISECONDS,
         "TestJetStreamSyncSubscribeWithMaxAckPending": SERVER_LIMITS,
         "TestJetStream_UnsubscribeDeleteNoPermissions": ACCOUNTS,
         "TestKeyValueSourcing": MIRRORS,

@@ -17,14 +17,15 @@ USERS = {
     "topic-reader": ["--read --topic=@"],
     "worker": ["--read --topic=@ --group=durable"],
     "deleter": ["--action=delete --topic=@"],
+    "half-creator": ["--action=create --topic=@", "--read --write --subject=@.>"],
     "updater": ["--action=alter-configs --topic=@", "--read --write --subject=@.>"],
 }
 
 
-async def is_allowed(scene: Scene, connection: Connection, subject: str, request: object) -> bool:
+async def is_allowed(scene: Scene, connection: Connection, subject: str, request: object, headers: dict[str, str] | None) -> bool:
     """Whether a request succeeds. A refusal is an error in the answer, or a permissions violation; silence fails the check."""
     scene.errors.clear()
-    call = asyncio.create_task(connection.request(subject, json.dumps(request).encode(), PATIENCE_SECONDS))
+    call = asyncio.create_task(connection.request(subject, json.dumps(request).encode(), PATIENCE_SECONDS, headers=headers))
     while not call.done():
         if any("permissions violation" in str(error).lower() for error in scene.errors):
             call.cancel()
@@ -40,24 +41,26 @@ async def acls(scene: Scene) -> None:
         scene.lab.walser("user", "create", user, "--password-stdin", stdin=PASSWORD)
         for rule in rules:
             scene.lab.walser("acl", "allow", user, *rule.replace("@", name).split())
+    scene.lab.walser("acl", "deny", "half-creator", "--read", f"--subject={name}.secret")
     await asyncio.sleep(SPREAD_SECONDS)
     connections = {user: await scene.connect(user) for user in USERS}
 
-    async def check(subject: str, request: object, refused: str, allowed: str) -> None:
+    async def check(subject: str, request: object, refused: str, allowed: str, headers: dict[str, str] | None = None) -> None:
         # The refused users come first, so that no request fails only because it has been done already.
         for user in [*refused.split(), *allowed.split()]:
-            found = await is_allowed(scene, connections[user], subject, request)
+            found = await is_allowed(scene, connections[user], subject, request, headers)
             expect(f"whether {user} may request {subject} with {request}", found, user in allowed.split())
 
-    config = {"name": name, "subjects": [f"{name}.>"]}
-    await check(f"$JS.API.STREAM.CREATE.{name}", config, refused="nobody topic-creator subject-user", allowed="creator")
+    config = {"name": name, "subjects": [f"{name}.>"], "allow_rollup_hdrs": True}
+    await check(f"$JS.API.STREAM.CREATE.{name}", config, refused="nobody topic-creator subject-user half-creator", allowed="creator")
     await check(f"{name}.a", "one", refused="nobody topic-reader", allowed="subject-user")
     await scene.publish("bc")
+    await check(f"{name}.a", "only", refused="subject-user", allowed="", headers={"Nats-Rollup": "all"})
     expect("the messages after a refused publish", await scene.stored(), [1, 2, 3])
 
     await check(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}, refused="nobody deleter", allowed="topic-reader subject-user")
     ephemeral = {"stream_name": name, "config": {"ack_policy": "none"}}
-    await check(f"$JS.API.CONSUMER.CREATE.{name}", ephemeral, refused="nobody deleter", allowed="topic-reader subject-user")
+    await check(f"$JS.API.CONSUMER.CREATE.{name}", ephemeral, refused="nobody deleter half-creator", allowed="topic-reader subject-user")
     durable = {"stream_name": name, "config": {"durable_name": "durable", "ack_policy": "explicit"}}
     await check(f"$JS.API.CONSUMER.CREATE.{name}.durable", durable, refused="nobody topic-reader", allowed="worker")
 

@@ -44,7 +44,7 @@ async def operator(scene: Scene) -> None:
     await acknowledged.ack_sync(PATIENCE_SECONDS)
 
     await expect_soon("the backlogs", backlogs, {"worker": (1, 1, 0), "audit": (1, 0, 0), "pushed": (0, 1, 1)})
-    with urlopen(f"http://{lab.http[0]}/api/v1/backlogs?kind=jetstream") as response:
+    with await asyncio.to_thread(urlopen, f"http://{lab.http[0]}/api/v1/backlogs?kind=jetstream") as response:
         rows = json.load(response)["items"]
     expect("the oldest messages over HTTP", [began_ms < row["oldest"] < time.time() * 1000 for row in rows], [True] * 3)
 

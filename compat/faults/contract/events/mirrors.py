@@ -25,12 +25,8 @@ def give_sources(stage: Stage) -> None:
 
 
 def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
-    """The standby is promoted, the cluster follows it, and is promoted in turn. Of the queues, only a stream follows a mirror.
-
-    A JetStream stream is a plain topic at the standby. Its own topic then follows that one, and is read-only like the others.
-    """
-    standby = stage.machines[len(stage.nodes)]
-    ways = [it for it in stage.ways if it.store in (table.TOPIC, table.STREAM) or it.name == "amqp-stream"]
+    """The standby is promoted, the cluster follows it, and is promoted in turn. Of the queues, only a stream follows a mirror."""
+    standby, ways = stage.machines[len(stage.nodes)], [it for it in stage.ways if it.store == table.TOPIC or it.name == "amqp-stream"]
     standby.start()
     standby.output("mirror", "create", "main", "--topics=*")
     aim_at(stage, node)

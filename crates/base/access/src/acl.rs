@@ -662,13 +662,40 @@ impl Acls {
     /// Whether any NATS ACL, for any principal, covers a subject filter.
     #[must_use]
     pub fn any_covers_nats_filter(&self, filter: &str) -> bool {
+        self.has_nats_pattern(|pattern| subjects::covers(pattern, filter))
+    }
+
+    /// Whether any NATS ACL, for any principal, is about a subject that a filter selects.
+    #[must_use]
+    pub fn any_overlaps_nats_filter(&self, filter: &str) -> bool {
+        self.has_nats_pattern(|pattern| subjects::overlap(pattern, filter))
+    }
+
+    /// Whether a NATS ACL denies a principal an action on any subject that a filter selects.
+    #[must_use]
+    pub fn denies_part_of_nats_filter(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        action: Action,
+        filter: &str,
+    ) -> bool {
+        let overlaps =
+            |pattern: &str| subjects::overlap(&pattern.replace("%u", user_of(principal)), filter);
+        let denies = |acl: &Acl| !acl.allows && acl.nats_filter().is_some_and(overlaps);
+        self.find_deciding_mqtt_or_nats(principal, address, action, denies)
+            .is_some()
+    }
+
+    /// Whether the filter of any NATS ACL passes a test. A user's name counts as a wildcard.
+    fn has_nats_pattern(&self, test: impl Fn(&str) -> bool) -> bool {
         let Some(literal) = self.by_pattern.get(&(ResourceKind::Topic, false)) else {
             return false;
         };
         let mut patterns = literal
             .iter_from(&|name| name.as_str() < NATS_ACL_PREFIX)
             .map_while(|(name, _)| name.strip_prefix(NATS_ACL_PREFIX));
-        patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
+        patterns.any(|pattern| test(&pattern.replace("%u", "*")))
     }
 
     /// Finds the deciding one among the principal's MQTT and NATS ACLs that apply to the action and

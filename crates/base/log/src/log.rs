@@ -324,6 +324,17 @@ impl Log {
         self.writer.lock().producers.first_batch_of(id, epoch)
     }
 
+    /// Whether a client's batch with this header repeats one that the log has.
+    #[must_use]
+    pub fn is_duplicate(&self, header: &records::BatchHeader) -> bool {
+        let check = self
+            .writer
+            .lock()
+            .producers
+            .check_batch(header, crate::validate::AppendOrigin::Client);
+        matches!(check, Ok(crate::producers::SequenceCheck::Duplicate(_)))
+    }
+
     /// All producers the log knows.
     #[must_use]
     pub fn active_producers(&self) -> Vec<ProducerEntry> {

@@ -15,6 +15,7 @@ pub(crate) mod broker;
 mod mirrors;
 pub(crate) mod placement_control;
 pub(crate) mod settings;
+mod streams;
 pub(crate) mod topic;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,13 +3,15 @@
 //! Invariants: no two streams or services have overlapping subjects, and a declaration ends with
 //! its topic.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shared_map::SharedMap;
 
+use crate::controller_error::ControllerError;
 use crate::ids::TopicId;
-use crate::image::Image;
+pub use crate::limits::STREAMS_MAX;
 use crate::new_topic::NewTopic;
 
 /// The declarations of a cluster, by the names of their topics.
@@ -45,20 +47,35 @@ pub struct StreamChange {
     pub new_replication_factor: Option<u16>,
 }
 
-impl Image {
-    /// All streams.
-    #[must_use]
-    pub fn streams(&self) -> &Streams {
-        &self.streams
-    }
+/// The settings of every stream's topic. Only the stream removes its messages, and it needs one
+/// clock for their age.
+pub(crate) const FIXED_SETTINGS: [(&str, &str); 7] = [
+    ("cleanup.policy", "delete"),
+    ("confluent.key.schema.validation", "false"),
+    ("confluent.value.schema.validation", "false"),
+    ("delivery.delay", "false"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("retention.bytes", "-1"),
+    ("retention.ms", "-1"),
+];
 
-    /// The name of a stream other than `except` whose subjects overlap a filter.
-    #[must_use]
-    pub fn stream_overlapping(&self, filter: &str, except: &str) -> Option<&str> {
-        let overlaps = |subject: &String| subjects::overlap(subject, filter);
-        self.streams
-            .iter()
-            .find(|(name, stream)| ***name != *except && stream.subjects.iter().any(overlaps))
-            .map(|(name, _)| &**name)
+/// Restores the fixed settings of a stream's topic that `settings` leave out, and rejects other
+/// values for them.
+pub(crate) fn keep_fixed_settings(
+    settings: &mut BTreeMap<String, String>,
+) -> Result<(), ControllerError> {
+    for (key, fixed_value) in FIXED_SETTINGS {
+        let value = settings
+            .entry(key.to_owned())
+            .or_insert_with(|| fixed_value.to_owned());
+        if value != fixed_value {
+            return Err(ControllerError::InvalidConfig {
+                reason: format!(
+                    "The topic holds a stream of JetStream, and needs {key}={fixed_value}. \
+                     Set limits on the stream."
+                ),
+            });
+        }
     }
+    Ok(())
 }

@@ -545,7 +545,7 @@ impl MirrorAdmin {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
-    /// The topics that store AMQP queues and that the caller may describe. Another cluster's mirror
+    /// The topics that store AMQP queues or JetStream's streams, and that the caller may describe. Another cluster's mirror
     /// skips them, because a copy would not know which messages are acknowledged. A stream queue
     /// has no acknowledgements to lose, so its topic is not listed.
     fn queue_topics(&self) -> Vec<String> {
@@ -556,6 +556,7 @@ impl MirrorAdmin {
             .filter(|queue| queue.owns_topic && !queue.arguments.is_stream())
             .filter_map(|queue| image.topic_by_id(queue.topic));
         topics
+            .chain(image.streams().keys().filter_map(|name| image.topic(name)))
             .filter(|topic| self.can_describe_topic(&topic.name))
             .map(|topic| topic.name.to_string())
             .collect()

@@ -388,17 +388,9 @@ impl PartitionRead<'_> {
         slice: &LogSlice,
         remote_object: Option<&RemoteObject>,
     ) -> Result<HiddenRecords, PartitionReadError> {
-        let removed = if self.partition.is_stream() && self.isolation != Isolation::Stored {
-            let owner = self.partition.stream_owner();
-            let offsets = slice.start_offset..slice.next_offset;
-            let removed = owner.and_then(|(_, owner)| owner.removed_among(offsets));
-            removed.ok_or(PartitionError::NotLeader)?
-        } else {
-            OffsetSet::new()
-        };
         Ok(HiddenRecords {
             aborted: self.aborted_to_hide(slice, remote_object)?,
-            removed,
+            removed: removed_in(self.partition, slice, self.isolation)?,
         })
     }
 
@@ -426,6 +418,22 @@ impl PartitionRead<'_> {
         });
         Ok(aborted)
     }
+}
+
+/// The offsets of a slice whose messages a stream has removed. Only its leader knows them.
+pub(crate) fn removed_in(
+    partition: &Partition,
+    slice: &LogSlice,
+    isolation: Isolation,
+) -> Result<OffsetSet, PartitionError> {
+    if !partition.is_stream() || isolation == Isolation::Stored {
+        return Ok(OffsetSet::new());
+    }
+    let offsets = slice.start_offset..slice.next_offset;
+    let removed = partition
+        .stream_owner()
+        .and_then(|(_, owner)| owner.removed_among(offsets));
+    removed.ok_or(PartitionError::NotLeader)
 }
 
 /// The aborted transactions among `offsets`: from the object in tiered storage that has these

@@ -22,7 +22,7 @@ use replication::Partition;
 
 use crate::entries::Entry;
 use crate::error::{PartitionError, PartitionReadError};
-use crate::read::{Isolation, RemoteLogCache, is_aborted, to_read_error};
+use crate::read::{Isolation, RemoteLogCache, is_aborted, removed_in, to_read_error};
 use crate::tiers;
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
@@ -333,6 +333,7 @@ impl RecordSearch<'_> {
                     .map_err(|error| storage_error(&error))?,
             };
             aborted.retain(|transaction| self.isolation.hides_aborted(transaction));
+            let removed = removed_in(partition, &slice, self.isolation)?;
 
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
             let batch_bytes = slice.load().map_err(|error| storage_error(&error))?;
@@ -351,7 +352,7 @@ impl RecordSearch<'_> {
                 let header = batch.header;
                 window.read_bytes += batch.bytes.len();
                 if !header.attributes.is_control() && !is_aborted(&header, &aborted) {
-                    self.collect_matches(&batch, remaining, &mut window)
+                    self.collect_matches(&batch, remaining, &removed, &mut window)
                         .map_err(|error| damage_error(&*error))?;
                 }
 
@@ -373,6 +374,7 @@ impl RecordSearch<'_> {
         &self,
         batch: &Batch<'_>,
         remaining: &Range<Offset>,
+        removed: &log::OffsetSet,
         window: &mut ScanWindow,
     ) -> Result<(), Box<dyn Error>> {
         // Rewrite the batch without its hidden records, and search the result.
@@ -380,7 +382,7 @@ impl RecordSearch<'_> {
             let (visible_batches, decompressed_bytes) = strip_hidden_records(batch, Offset::ZERO)?;
             window.read_bytes += decompressed_bytes.saturating_sub(batch.bytes.len());
             return batches(&visible_batches)
-                .try_for_each(|batch| self.collect_matches(&batch?, remaining, window));
+                .try_for_each(|batch| self.collect_matches(&batch?, remaining, removed, window));
         }
 
         batch.check_crc()?;
@@ -396,6 +398,7 @@ impl RecordSearch<'_> {
             let timestamp = record.timestamp(&batch.header);
 
             if !remaining.contains(&offset)
+                || removed.contains(&offset)
                 || !self.timestamps.contains(&timestamp.0)
                 || !(self.matches)(&record, offset, timestamp)
             {

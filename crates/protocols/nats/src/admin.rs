@@ -24,10 +24,10 @@ use subjects::service::Mode;
 use subjects::{Message, OwnedMessage, headers};
 
 use crate::driver::node_requests::keep_busiest;
+use crate::driver::reserved::BROKER_API_PREFIX;
 use crate::driver::router::SubjectRouter;
 use crate::driver::signal::{NodeRequest, NodeResponse};
 use crate::driver::sink::DeliveryBatch;
-use crate::session::BROKER_API_PREFIX;
 
 /// The most actors in one response.
 const LISTED_MAX: usize = 10_000;

@@ -16,6 +16,7 @@ pub(crate) mod inspect;
 pub(crate) mod jetstream;
 pub(crate) mod mesh;
 pub(crate) mod node_requests;
+pub(crate) mod reserved;
 pub(crate) mod router;
 pub(crate) mod routing;
 pub(crate) mod shards;

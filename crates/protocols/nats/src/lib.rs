@@ -2,14 +2,13 @@
 //!
 //! `connection` owns the handshake, pings and unsent bytes, and reads lines with
 //! [`subjects::codec`]. A `session` checks what a client publishes and subscribes to. The `driver`
-//! runs on every node, and routes. `jetstream` answers the API of streams. The crates `actors` and
-//! `streams` are the state machines. docs/design/services.md and jetstream.md have the reasons.
+//! runs on every node, and routes. The crates `actors` and `streams` are the state machines.
+//! docs/design/services.md and jetstream.md have the reasons.
 
 pub mod admin;
 mod agent;
 mod connection;
 mod driver;
-mod jetstream;
 mod limits;
 mod metrics;
 mod record;

@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
-use streams::Endpoint;
+use streams::{Endpoint, Publication};
 use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Mode, Per};
 use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
@@ -24,9 +24,10 @@ use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
 use crate::agent::NatsAgent;
 use crate::driver::append_queue::{AppendQueue, Destination, PendingEvent};
 use crate::driver::clients::{ClientState, OperationError, Subscription, Turns};
+use crate::driver::reserved::{BROKER_API_PREFIX, is_reserved};
 use crate::driver::router::SubjectRouter;
-use crate::driver::routing::{Address, Audience, callback_subjects};
-use crate::driver::signal::Identity;
+use crate::driver::routing::{Audience, callback_subjects};
+use crate::driver::signal::{Address, Identity};
 use crate::driver::sink::{DeliveryBatch, MessageSink};
 use crate::driver::table::RoutingTable;
 use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX};
@@ -35,9 +36,6 @@ use crate::metrics::{DropReason, PUBLISHED};
 /// The longest wait of a publisher for delivery memory. With a longer one, it would miss the
 /// responses to its pings.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// Requests to the broker itself begin with this.
-pub(crate) const BROKER_API_PREFIX: &str = "$WALSER.";
 
 /// What a connection waits for before its next operation.
 pub type Pause = BoxFuture<'static, ()>;
@@ -513,6 +511,13 @@ fn authorize_publish(
         return Err(audit_denial(agent, Action::Write, subject));
     }
 
+    if let Some(stream) = table.streams.find(subject)
+        && purges_stream(message)
+        && !agent.is_allowed(Action::Delete, Resource::topic(&stream.name))
+    {
+        return Err(audit_denial(agent, Action::Delete, subject));
+    }
+
     let may_name_callback =
         |target: &str| may_name(agent, client, table, target, Responder::Subscriber);
     let responder = if service.is_some() || is_to_broker || table.streams.find(subject).is_some() {
@@ -528,6 +533,16 @@ fn authorize_publish(
 
     audit_denial(agent, Action::Write, reply);
     Err(OperationError::DeniedReply)
+}
+
+/// Whether a message would remove all others of its stream.
+fn purges_stream(message: &Message<'_>) -> bool {
+    let publication = Publication {
+        subject: message.subject,
+        headers: message.headers,
+        payload_len: message.payload.len(),
+    };
+    publication.purges_stream()
 }
 
 /// Whether a connection may publish to a subject.
@@ -567,13 +582,6 @@ fn may_name(
         || table.services.find_covering(target).is_some()
         || table.streams.find(target).is_some();
     !needs_permission || may_write(agent, client, table, target)
-}
-
-/// Whether a subject belongs to the broker itself.
-pub(crate) fn is_reserved(subject: &str) -> bool {
-    [CALL_RESULT_PREFIX, ACTOR_NOTICE_PREFIX, BROKER_API_PREFIX]
-        .iter()
-        .any(|prefix| subject.starts_with(prefix))
 }
 
 /// Writes a denied access to the audit log, and returns the error. The subject is truncated,

@@ -94,6 +94,8 @@ func (server *Server) start(t testing.TB) {
 		"--set", "nats.listeners=" + server.natsAddress(),
 		"--set", "http.listeners=" + server.httpAddress(),
 		"--set", "rocketmq.listeners=",
+		// Their timeouts assume a server that does not sync each message, like nats-server.
+		"--set", "log.durability=relaxed",
 		// The tests expect a server to stop at once.
 		"--set", "nats.lame.duck.ms=0"}
 	if server.join != "" {

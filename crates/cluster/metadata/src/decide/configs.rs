@@ -81,7 +81,7 @@ pub(super) fn alter_config(
             internal_topic.enforce_fixed_settings(&mut after);
         }
         if image.streams().contains_key(name.as_str()) {
-            super::streams::keep_fixed_settings(&mut after)?;
+            crate::streams::keep_fixed_settings(&mut after)?;
         }
         let is_internal = image.topic(name).is_some_and(|topic| topic.internal);
         check_delivery_delay(is_internal, &before, &after)?;

@@ -1,6 +1,4 @@
-//! Creates and updates the streams of JetStream, and protects their topics.
-
-use std::collections::BTreeMap;
+//! Creates and updates the streams of JetStream.
 
 use env::Random;
 
@@ -15,19 +13,7 @@ use crate::image::settings::ConfigResource;
 use crate::limits::STREAMS_MAX;
 use crate::operation::{ConfigAlteration, ConfigChange, ConfigEdit};
 use crate::record::MetadataRecord;
-use crate::streams::{StreamChange, StreamDeclaration};
-
-/// The settings of every stream's topic. Only the stream removes its messages, and it needs one
-/// clock for their age.
-const FIXED_SETTINGS: [(&str, &str); 7] = [
-    ("cleanup.policy", "delete"),
-    ("confluent.key.schema.validation", "false"),
-    ("confluent.value.schema.validation", "false"),
-    ("delivery.delay", "false"),
-    ("message.timestamp.type", "LogAppendTime"),
-    ("retention.bytes", "-1"),
-    ("retention.ms", "-1"),
-];
+use crate::streams::{FIXED_SETTINGS, StreamChange, StreamDeclaration};
 
 /// Creates a stream with its topic, or updates one. It appends nothing if it fails.
 pub(super) fn declare_stream(
@@ -114,27 +100,6 @@ fn update_topic(
         records.extend(set_replication_factor(context, name, factor)?);
     }
     draft.append(records);
-    Ok(())
-}
-
-/// Restores the fixed settings of a stream's topic that `settings` leave out, and rejects other
-/// values for them.
-pub(super) fn keep_fixed_settings(
-    settings: &mut BTreeMap<String, String>,
-) -> Result<(), ControllerError> {
-    for (key, fixed_value) in FIXED_SETTINGS {
-        let value = settings
-            .entry(key.to_owned())
-            .or_insert_with(|| fixed_value.to_owned());
-        if value != fixed_value {
-            return Err(ControllerError::InvalidConfig {
-                reason: format!(
-                    "The topic holds a stream of JetStream, and needs {key}={fixed_value}. \
-                     Set limits on the stream."
-                ),
-            });
-        }
-    }
     Ok(())
 }
 

@@ -76,6 +76,9 @@ impl Image {
             ));
         }
 
+        if self.streams.contains_key(&topic.name) {
+            return reject("it holds a stream of JetStream; delete that stream");
+        }
         if topic.internal || topic.is_read_only() {
             return reject("it belongs to the broker or to a mirror");
         }

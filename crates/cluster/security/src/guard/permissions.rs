@@ -307,6 +307,29 @@ impl SecurityGuard {
             ))
     }
 
+    /// Like [`SecurityGuard::permits_nats_subject`], but no ACL may keep the principal from any
+    /// subject of the filter. That is for rights which nobody checks for each message.
+    #[must_use]
+    pub fn permits_whole_nats_filter(
+        &self,
+        client @ (principal, address): (&str, IpAddr),
+        action: Action,
+        filter_and_topic @ (filter, _): (&str, &str),
+    ) -> bool {
+        if self.is_auth_disabled() {
+            return true;
+        }
+        let policy = self.policy.load();
+        let acls = policy.acls();
+        match self.decide_nats_subject(acls, client, action, filter_and_topic) {
+            Err(AccessDecision::AllowedWithoutAcl) => !acls.any_overlaps_nats_filter(filter),
+            Err(decision) => decision.is_allowed(),
+            Ok(acl) => {
+                acl.allows && !acls.denies_part_of_nats_filter(principal, address, action, filter)
+            }
+        }
+    }
+
     /// Decides whether a principal at an address may publish or read a NATS subject or filter,
     /// whose messages are stored in the given Kafka topic. The decision has the reason.
     #[must_use]

@@ -91,7 +91,9 @@ pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&st
         if is_named && name.starts_with("__") {
             Some("it is internal")
         } else if is_named && queue_topic_names.contains(name) {
-            Some("it belongs to an AMQP queue, whose copy would not know the settled messages")
+            Some(
+                "it belongs to an AMQP queue or a JetStream stream, whose copy would not know the settled messages",
+            )
         } else if patterns::selects_topic(choice, name) && has_local_stream_queue(&image, name) {
             Some(
                 "this cluster has a stream queue with that name; delete it, and declare it again once the copy exists",

@@ -121,6 +121,7 @@ impl Server {
         };
         router.drain_clients(health).await;
         self.service.stop().await;
+        router.flush_consumer_progress().await;
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use gateway::Gateway;
 use serde::Deserialize;
 use serde_json::json;
+use streams::limits::API_LEVEL;
 
 use crate::driver::jetstream::requests::server_name;
 use crate::driver::router::SubjectRouter;
-use crate::jetstream::listing::API_LEVEL;
 
 /// The release of nats-server whose features clients may use. They refuse key-value stores below
 /// 2.6.2.

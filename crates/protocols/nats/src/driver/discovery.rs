@@ -1,5 +1,7 @@
 //! Tells NATS clients where the nodes are, and sends them to the others when this one stops.
 
+use std::sync::Arc;
+
 use super::router::SubjectRouter;
 use env::clock::sleep;
 
@@ -37,7 +39,7 @@ impl SubjectRouter {
     /// Runs NATS's lame duck mode: warns the clients that this node stops, and closes their
     /// connections gradually in the second half of the period, so that they do not all reconnect at
     /// once.
-    pub(crate) async fn drain_clients(&self, health: NodeHealth) {
+    pub(crate) async fn drain_clients(self: &Arc<Self>, health: NodeHealth) {
         const STEPS: u32 = 20;
         let all_sinks = || {
             Vec::from_iter(
@@ -62,8 +64,11 @@ impl SubjectRouter {
 
         // Without another node the clients have nowhere to go, and an unavailable node is of no use
         // to them. Then the period shrinks to a twentieth.
-        let is_graceful =
-            !self.advertised_addresses().0.is_empty() && health == NodeHealth::Serving;
+        let is_last_node = self.advertised_addresses().0.is_empty();
+        if is_last_node {
+            self.announce_shutdown_to_readers();
+        }
+        let is_graceful = !is_last_node && health == NodeHealth::Serving;
         let step =
             self.node().config().nats.lame_duck / if is_graceful { STEPS } else { 20 * STEPS };
 

@@ -24,7 +24,7 @@ use subjects::{OwnedMessage, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::clients::Subscription;
-use super::jetstream::JetStream;
+use super::jetstream::state::JetStream;
 use super::signal::{NodeResponse, Signal};
 use super::sink::{DeliveryBatch, NodeEvent};
 use super::table::RoutingTable;

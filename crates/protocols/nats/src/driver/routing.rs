@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::access::{Action, Resource};
-use serde::{Deserialize, Serialize};
 use subjects::{ACTOR_NOTICE_PREFIX, MatchedSubscriptions, Message, headers};
 
 use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
-use super::signal::{ForwardedMessage, Identity, Signal};
+use super::signal::{Address, ForwardedMessage, Identity, Signal};
 use super::sink::{BufferLevel, Delivery, DeliveryBatch};
 use super::table::{RoutingTable, Subscriber};
 
@@ -26,25 +25,6 @@ pub(crate) enum Audience<'a> {
     All(Option<&'a ClientState>),
     /// The workers of a timed service.
     Workers,
-}
-
-/// Where a message goes.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Address<'a> {
-    /// The subject that selects its subscribers. A consumer's delivery shows them another one.
-    pub target: &'a str,
-    /// The topic of its stream, or else empty.
-    pub topic: &'a str,
-}
-
-impl<'a> Address<'a> {
-    /// That of a message which no stream has.
-    fn plain(message: &Message<'a>) -> Address<'a> {
-        Address {
-            target: message.subject,
-            topic: "",
-        }
-    }
 }
 
 /// Another node that gets a message.

@@ -12,7 +12,25 @@ use serde::{Deserialize, Serialize};
 use subjects::Message;
 
 use super::group_progress::PartitionProgress;
-use super::routing::Address;
+
+/// Where a message goes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Address<'a> {
+    /// The subject that selects its subscribers. A consumer's delivery shows them another one.
+    pub target: &'a str,
+    /// The topic of its stream, or else empty.
+    pub topic: &'a str,
+}
+
+impl<'a> Address<'a> {
+    /// That of a message which no stream has.
+    pub fn plain(message: &Message<'a>) -> Address<'a> {
+        Address {
+            target: message.subject,
+            topic: "",
+        }
+    }
+}
 
 /// Whether an interest is added or removed.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,10 @@
 //! What a connection sends to the subjects of JetStream: requests, pulls and acknowledgements.
 
+mod declaring;
+mod getting;
+mod listing;
+mod request;
+
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -7,10 +12,12 @@ use futures_util::FutureExt;
 use streams::Endpoint;
 use subjects::Message;
 
-use super::{Client, Pause, Responder, audit_denial, is_reserved, may_name};
+use self::request::ApiRequest;
+use super::{Client, Pause, Responder, audit_denial, may_name, may_write};
 use crate::driver::clients::OperationError;
+use crate::driver::reserved::is_reserved;
+use crate::driver::routing::{Audience, callback_subjects};
 use crate::driver::sink::DeliveryBatch;
-use crate::jetstream::ApiRequest;
 use crate::limits::API_REQUESTS_MAX;
 
 impl Client {
@@ -21,6 +28,7 @@ impl Client {
         message: Message<'_>,
     ) -> Result<Option<Pause>, OperationError> {
         self.check_jetstream_reply(message)?;
+        self.show_to_subscribers(message);
         let identity = &self.state.identity;
         // A request has to see the earlier messages whose acknowledgements the client cannot await.
         let has_blind_publishes = std::mem::take(&mut self.has_blind_publishes);
@@ -57,6 +65,19 @@ impl Client {
             }
         };
         Ok(Some(pausing.boxed()))
+    }
+
+    /// Subscribers see a request like any other message, if its sender may publish that.
+    fn show_to_subscribers(&mut self, message: Message<'_>) {
+        let router = &self.agent.router;
+        let table = router.table.read();
+        let may_publish = router.auth().is_auth_disabled()
+            || (may_write(&self.agent, &self.state, &table, message.subject)
+                && callback_subjects(&message).next().is_none());
+        if may_publish && table.services.find_covering(message.subject).is_none() {
+            let audience = Audience::All(Some(&self.state));
+            router.route(&table, message, audience, &mut self.batch);
+        }
     }
 
     /// The broker sends to the reply subject, so the client must be entitled to it.

@@ -9,7 +9,7 @@ use std::ops::Range;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Sequence;
+use crate::sequence::Sequence;
 
 /// The version of the values below.
 const FORMAT_VERSION: u8 = 1;
@@ -81,6 +81,8 @@ pub(crate) struct Header {
     pub leader_epoch: i32,
     pub last_sequence: Sequence,
     pub last_time_ms: i64,
+    /// The messages in all pages. It shows whether a page is lost.
+    pub message_count: u64,
 }
 
 /// The first slot and the length of each run.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Sequence;
+use crate::sequence::Sequence;
 
 /// The meaning of a subject of JetStream.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use self::subject_table::{Subject, SubjectId, SubjectTable};
-use crate::Sequence;
+use self::subject_table::{Subject, SubjectId, SubjectTable, release_slack};
 use crate::config::stream::Storage;
 use crate::filters::Filters;
+use crate::sequence::Sequence;
 
 /// The sequences of a page. A checkpoint stores the pages that have changed.
 pub(crate) const PAGE_LEN: u64 = 1_024;
@@ -72,13 +72,6 @@ fn locate(sequence: Sequence) -> (u64, u16) {
 /// The index of the first row at or after a slot.
 fn position_in(rows: &VecDeque<Row>, slot: u16) -> usize {
     rows.partition_point(|row| { row.slot } < slot)
-}
-
-/// Gives back the memory of a list that has shrunk to a quarter.
-fn release_slack<T>(list: &mut VecDeque<T>) {
-    if list.capacity() >= 4 * list.len() {
-        list.shrink_to(2 * list.len());
-    }
 }
 
 impl MessageIndex {

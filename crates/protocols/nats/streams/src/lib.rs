@@ -18,6 +18,7 @@ pub mod limits;
 mod message_ids;
 mod output;
 mod publication;
+mod sequence;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -31,13 +32,11 @@ pub use endpoint::{ConsumerOperation, Endpoint, StreamOperation};
 pub use errors::ApiError;
 pub use output::{Audience, Output, Readiness, status};
 pub use publication::Publication;
-pub use stream::Stream;
+pub use sequence::Sequence;
 pub use stream::admission::Refusal;
 pub use stream::consuming::LEADERSHIP_CHANGE;
 pub use stream::finding::{FoundMessage, GetRequest};
 pub use stream::management::{Caller, RequestContext};
 pub use stream::replay::Replay;
+pub use stream::state::Stream;
 pub use time::{Now, format_time};
-
-/// The number of a message in its stream. The first is 1, so it is the offset plus one.
-pub type Sequence = u64;

@@ -27,6 +27,8 @@ pub const HEADER_BYTES_MAX: usize = 65_535;
 /// nats-server: 100,000 subjects.
 pub const DETAILS_MAX: usize = 100_000;
 
+/// The level of the API from which clients use the lifetimes of messages, and pause consumers.
+pub const API_LEVEL: u8 = 1; // internal
 /// Names in one page of a list.
 pub const NAMES_PER_PAGE: usize = 1_024; // internal
 /// Descriptions in one page of a list.
@@ -42,5 +44,7 @@ pub(crate) const LOOKAHEAD: usize = 1_024; // internal
 pub(crate) const FLOW_WINDOW_BYTES: usize = 4 << 20; // internal
 /// The pause of a consumer whose subscriber has too much to read.
 pub(crate) const LAGGING_PAUSE_MS: i64 = 2; // internal
+/// The pause of a push consumer whose subscribers may not read its next message.
+pub(crate) const DENIED_PAUSE_MS: i64 = 1_000; // internal
 /// Removed messages in the middle of a log are freed once they take this much, and more than the others.
 pub(crate) const FREEING_BYTES_MIN: u64 = 64 << 20; // internal

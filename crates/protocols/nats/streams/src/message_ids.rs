@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 
 use siphasher::sip128::SipHasher13;
 
-use crate::Sequence;
+use crate::sequence::Sequence;
 
 /// About the memory of one id, with the slack of both collections.
 const BYTES_PER_ID: usize = 80;
@@ -40,6 +40,8 @@ impl MessageIds {
     /// Remembers the id of the newest message, unless it is known.
     pub fn insert(&mut self, id: &str, sequence: Sequence, time_ms: i64) {
         let digest = digest_of(id);
+        // The ids expire from the front, also if a clock has gone back.
+        let time_ms = time_ms.max(self.newest_time_ms().unwrap_or(i64::MIN));
         if *self.sequences.entry(digest).or_insert(sequence) == sequence {
             self.recent.push_back(RecentId {
                 digest,

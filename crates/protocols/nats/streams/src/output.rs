@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 
-use crate::Sequence;
+use crate::sequence::Sequence;
 
 /// Something for the driver to do. Outputs keep their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,9 @@ pub trait Audience {
 
     /// Those of exactly this subject. If `group` is not empty, only its members count.
     fn of_deliver_subject(&self, subject: &str, group: &str) -> Readiness;
+
+    /// Whether a subscriber of exactly `target` may read a stream's messages with this subject.
+    fn may_receive(&self, target: &str, stream: &str, subject: &str) -> bool;
 }
 
 /// Builds a header block with a status, such as `404 No Messages`.

@@ -43,12 +43,19 @@ impl<'a> Publication<'a> {
         self.subject.len() + self.headers.len() + self.payload_len
     }
 
-    /// The value of a header, unless it is empty.
+    /// The value of a header, unless it is empty. As in nats-server, the case of its name counts.
     pub(crate) fn header(&self, name: &'a str) -> Option<&'a str> {
         if self.headers.is_empty() {
             return None;
         }
-        headers::get(self.headers, name).filter(|value| !value.is_empty())
+        let (_, value) = headers::entries(self.headers).find(|(key, _)| *key == name.as_bytes())?;
+        str::from_utf8(value).ok().filter(|value| !value.is_empty())
+    }
+
+    /// Whether it asks to remove all other messages of its stream.
+    #[must_use]
+    pub fn purges_stream(&self) -> bool {
+        matches!(self.rollup(), Ok(Some(Rollup::All)))
     }
 
     pub(crate) fn rollup(&self) -> Result<Option<Rollup>, ApiError> {

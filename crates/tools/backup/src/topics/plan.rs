@@ -327,6 +327,11 @@ impl<'a> RestorePlan<'a> {
             );
         }
         self.warn_of_missing_records(topic, backup, &partitions);
+        if backup_image.streams().contains_key(&topic.name) {
+            self.warnings.push(format!(
+                "{name} returns as a plain topic, with messages that its stream had removed; only the restore of the whole cluster brings a stream back"
+            ));
+        }
         self.warnings.extend(queue.map(|queue| {
             format!(
                 "the queue {} and its bindings do not return with the topic",

@@ -3,11 +3,11 @@
 use broker::access::{Action, Resource};
 use streams::{Audience, Caller, Readiness};
 
+use crate::driver::reserved::is_reserved;
 use crate::driver::router::SubjectRouter;
 use crate::driver::signal::Identity;
 use crate::driver::sink::BufferLevel;
 use crate::driver::table::Subscriber;
-use crate::session::is_reserved;
 
 /// A user of one stream.
 pub(super) struct StreamUser<'a> {
@@ -19,7 +19,7 @@ pub(super) struct StreamUser<'a> {
 impl Caller for StreamUser<'_> {
     fn may_read(&self, filter: &str) -> bool {
         let Identity { principal, address } = self.identity;
-        self.router.auth().permits_nats_subject(
+        self.router.auth().permits_whole_nats_filter(
             (principal, *address),
             Action::Read,
             (filter, self.stream),
@@ -72,6 +72,18 @@ impl Audience for SubjectRouter {
             "" => readiness_of(selection.ungrouped()),
             group => readiness_of(selection.members(Some(group), None, 0)),
         }
+    }
+
+    fn may_receive(&self, target: &str, stream: &str, subject: &str) -> bool {
+        if self.auth().is_auth_disabled() {
+            return true;
+        }
+        let table = self.table.read();
+        let selection = table.subject_tree.with_exact_filter(target);
+        let mut subscribers = selection
+            .ungrouped()
+            .chain(selection.members(None, None, 0));
+        subscribers.any(|subscriber| self.may_read(subscriber.identity(), subject, stream))
     }
 }
 

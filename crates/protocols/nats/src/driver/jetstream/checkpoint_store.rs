@@ -90,7 +90,10 @@ impl CheckpointStore {
             .and_then(|value| postcard::from_bytes(value).ok());
         let is_load = fence.revision == 0;
         let is_allowed = match stored {
-            Some(stored) if stored.load_id == fence.load_id => stored.revision <= fence.revision,
+            // A checkpoint has only the changes since the last one, so none may be missing.
+            Some(stored) if stored.load_id == fence.load_id => {
+                (stored.revision..=stored.revision + 1).contains(&fence.revision)
+            }
             Some(stored) => is_load && stored.leader_epoch <= fence.leader_epoch,
             None => is_load,
         };

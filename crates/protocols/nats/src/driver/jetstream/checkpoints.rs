@@ -1,7 +1,7 @@
 //! Stores a stream's checkpoints one after the other, and then frees what they have removed.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::OffsetSet;
@@ -12,14 +12,12 @@ use env::clock::{sleep, timeout};
 use gateway::limits::{NODE_TIMEOUT, RETRY_BACKOFF};
 use gateway::{Result, unavailable};
 use streams::{Change, Sequence, Urgency};
-use subjects::Message;
 use tokio::sync::watch;
 
 use super::checkpoint_store::{AccessCheckpoints, Entries, Fence};
 use super::hosted::{HostedStream, not_hosted};
-use super::offset_of;
+use super::offsets::offset_of;
 use crate::driver::router::SubjectRouter;
-use crate::driver::sink::DeliveryBatch;
 use crate::limits::{PROGRESS_DELAY, RECLAIM_PERIOD, REMOVAL_DELAY};
 
 /// What the stored checkpoints still need of the log.
@@ -137,16 +135,13 @@ impl SubjectRouter {
             sleep(RETRY_BACKOFF).await;
         }
 
-        let mut batch = DeliveryBatch::default();
-        for subject in &checkpoint.confirmations {
-            let confirmation = Message {
-                subject,
-                ..Message::default()
-            };
-            self.send_broker_reply(confirmation, &mut batch);
-        }
-        drop(batch);
-        hosted.update(|state, _| state.stream.on_stored(revision))?;
+        hosted.update(|state, _| {
+            state.stream.on_stored(revision);
+            // No repetition of a message may follow the confirmation of its acknowledgement.
+            for subject in checkpoint.confirmations {
+                state.stream.reply_in_order(subject, String::new());
+            }
+        })?;
         hosted
             .progress
             .send_modify(|progress| progress.stored_revision = revision);
@@ -164,10 +159,10 @@ impl SubjectRouter {
     /// between two runs.
     async fn reclaim_space(&self, hosted: &HostedStream, mut updates: watch::Receiver<Needs>) {
         let replicas = &self.internal_client.replicas;
-        let mut freed_end = 0;
+        let mut freed = Weak::new();
         while updates.changed().await.is_ok() {
             let Needs { first, runs } = updates.borrow_and_update().clone();
-            let runs = runs.filter(|runs| runs.1 > freed_end);
+            let runs = runs.filter(|runs| Arc::as_ptr(runs) != freed.as_ptr());
             if offset_of(first) <= hosted.partition.log_start() && runs.is_none() {
                 continue;
             }
@@ -177,7 +172,8 @@ impl SubjectRouter {
                 && !replicas.are_deletions_blocked();
             if !may_delete || Box::pin(self.trim_log(hosted, first)).await.is_err() {
                 updates.mark_changed();
-            } else if let Some((runs, end)) = runs.as_deref() {
+            } else if let Some(list) = runs {
+                let (runs, end) = &*list;
                 let needed = OffsetSet::from_iter(
                     runs.iter()
                         .map(|run| offset_of(run.start)..offset_of(run.end)),
@@ -188,8 +184,11 @@ impl SubjectRouter {
                     &needed,
                     offset_of(*end),
                 );
-                Box::pin(freeing).await;
-                freed_end = *end;
+                if Box::pin(freeing).await {
+                    freed = Arc::downgrade(&list);
+                } else {
+                    updates.mark_changed();
+                }
             }
             sleep(RECLAIM_PERIOD).await;
         }

@@ -14,6 +14,7 @@ use subjects::{Message, headers};
 
 use super::access::StreamUser;
 use super::hosted::HostedStream;
+use super::state::ForwardedPulls;
 use crate::driver::router::SubjectRouter;
 use crate::driver::signal::{Identity, Signal};
 use crate::driver::sink::DeliveryBatch;
@@ -21,14 +22,8 @@ use crate::driver::sink::DeliveryBatch;
 /// The inboxes of a stream's readers are looked up when there are this many, or twice as many as
 /// the last time.
 const INBOXES_UNCHECKED_MIN: usize = 64;
-
-/// The pulls that this node has sent to the leader of a stream. Most have ended.
-pub(super) struct ForwardedPulls {
-    /// That of the oldest pull.
-    epoch: LeaderEpoch,
-    inboxes: HashSet<Box<str>>,
-    check_at_len: usize,
-}
+/// A larger pull or acknowledgement does not wait for a stream that is being loaded.
+const DEFERRED_BYTES_MAX: usize = 2 << 10;
 
 fn is_pull(message: Message<'_>) -> bool {
     let operation = Endpoint::parse(message.subject);
@@ -88,7 +83,8 @@ impl SubjectRouter {
             return self.turn_away(message);
         };
         let is_loaded = hosted.progress.borrow().is_loaded;
-        if is_loaded || !hosted.defer(|| (identity.clone(), message.to_owned_message())) {
+        let may_wait = !is_loaded && message.size() <= DEFERRED_BYTES_MAX;
+        if !(may_wait && hosted.defer(|| (identity.clone(), message.to_owned_message()))) {
             self.consume_at(&hosted, identity, message);
         }
     }

@@ -1,7 +1,6 @@
 //! Runs the rounds of a stream's consumers: reads their messages from the log, and routes them.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::entries::{Entry, RecordWindow};
@@ -10,16 +9,16 @@ use env::clock::{sleep, timeout};
 use futures_util::future::OptionFuture;
 use gateway::Result;
 use gateway::limits::RETRY_BACKOFF;
-use parking_lot::Mutex;
 use records::Offset;
 use streams::{Output, Sequence};
 use subjects::Message;
 use subjects::headers::HeaderBlockBuilder;
 
 use super::hosted::HostedStream;
-use super::offset_of;
+use super::offsets::offset_of;
 use crate::driver::router::SubjectRouter;
-use crate::driver::routing::{Address, Audience};
+use crate::driver::routing::Audience;
+use crate::driver::signal::Address;
 use crate::driver::sink::DeliveryBatch;
 use crate::limits::CROWDED_PAUSE;
 use crate::record::StreamRecord;
@@ -29,48 +28,6 @@ const READ_BYTES: usize = 256 << 10;
 const NEARBY_SEQUENCES: u64 = 64;
 /// An idle stream keeps its last read this long, for the next small pull.
 const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
-
-/// The push consumers of this node's streams, by their subjects.
-#[derive(Default)]
-pub(crate) struct SubjectWatchers(Mutex<HashMap<Arc<str>, Vec<Watcher>>>);
-
-/// A stream, and the name of its consumer.
-type Watcher = (Weak<HostedStream>, Arc<str>);
-
-impl SubjectWatchers {
-    /// A subscription with this filter has begun or ended. It is called under the table's lock.
-    pub fn on_interest_changed(&self, filter: &str) {
-        for (hosted, consumer) in self.0.lock().get(filter).into_iter().flatten() {
-            if let Some(hosted) = hosted.upgrade() {
-                wake(&hosted, consumer.clone());
-            }
-        }
-    }
-
-    fn watch(&self, subject: Arc<str>, hosted: &Arc<HostedStream>, consumer: Arc<str>) {
-        let watcher = (Arc::downgrade(hosted), consumer.clone());
-        self.0.lock().entry(subject).or_default().push(watcher);
-        // A subscription may have begun since the consumer has looked.
-        wake(hosted, consumer);
-    }
-
-    fn unwatch(&self, subject: &str, hosted: &Arc<HostedStream>, consumer: &str) {
-        let mut all = self.0.lock();
-        let Some(watchers) = all.get_mut(subject) else {
-            return;
-        };
-        watchers
-            .retain(|(stream, name)| stream.as_ptr() != Arc::as_ptr(hosted) || **name != *consumer);
-        if watchers.is_empty() {
-            all.remove(subject);
-        }
-    }
-}
-
-fn wake(hosted: &HostedStream, consumer: Arc<str>) {
-    hosted.rebound_consumers.lock().push(consumer);
-    hosted.has_work.notify_one();
-}
 
 /// What a round has decided.
 struct Round {
@@ -287,7 +244,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends the outputs of a stream that has ended.
+    /// Sends the outputs of a stream that ends.
     pub(super) fn send_last_outputs(
         self: &Arc<Self>,
         hosted: &Arc<HostedStream>,

@@ -16,7 +16,7 @@ use streams::{Now, Stream, StreamConfig, Urgency};
 use subjects::OwnedMessage;
 use tokio::sync::{Notify, watch};
 
-use super::sequence_of;
+use super::offsets::sequence_of;
 use crate::driver::signal::Identity;
 use crate::limits::DEFERRED_REQUESTS_MAX;
 

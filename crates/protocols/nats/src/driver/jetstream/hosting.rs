@@ -11,8 +11,21 @@ use super::hosted::{HostedStream, not_hosted};
 use crate::driver::router::SubjectRouter;
 
 impl SubjectRouter {
+    /// Serves the requests of all nodes, and follows the streams that this one leads.
+    pub(crate) fn start_jetstream(self: &Arc<SubjectRouter>) {
+        let internal_client = self.internal_client();
+        let link = &internal_client.router;
+        link.serve(self, SubjectRouter::serve_checkpoint_access);
+        link.serve(self, SubjectRouter::serve_publish);
+        link.serve(self, SubjectRouter::serve_get);
+        link.serve(self, SubjectRouter::serve_management);
+        link.serve(self, SubjectRouter::serve_usage);
+        internal_client.run_coordinator(&self.jetstream.checkpoint_store);
+        internal_client.spawn(self.clone().follow_streams());
+    }
+
     /// Follows the metadata for as long as the node runs.
-    pub(super) async fn follow_streams(self: Arc<SubjectRouter>) {
+    async fn follow_streams(self: Arc<SubjectRouter>) {
         let mut applied = self.node().applied_version.subscribe();
         let mut known = broker::streams::Streams::default();
         loop {

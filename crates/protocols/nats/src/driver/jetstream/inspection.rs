@@ -10,7 +10,7 @@ use records::Offset;
 use streams::{ConsumerBacklog, ConsumerSummary, MessageState, MessageStatus};
 
 use super::hosted::HostedStream;
-use super::sequence_of;
+use super::offsets::sequence_of;
 use crate::driver::router::SubjectRouter;
 use crate::metrics::{StreamHost, StreamTotals};
 

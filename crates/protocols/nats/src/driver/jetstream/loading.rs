@@ -12,7 +12,7 @@ use records::{LeaderEpoch, Offset};
 use streams::{Replay, Stream, StreamConfig};
 
 use super::hosted::{HostedStream, not_hosted};
-use super::sequence_of;
+use super::offsets::sequence_of;
 use crate::driver::router::SubjectRouter;
 use crate::record::StreamRecord;
 

@@ -17,15 +17,16 @@ use records::{
     Batch, BatchBuilder, Codec, Offset, ProducerEpoch, ProducerId, Record, Timestamp, batches,
 };
 use serde::{Deserialize, Serialize};
-use streams::errors::{HEADERS_TOO_LARGE, NOT_STORED};
+use streams::errors::{HEADERS_TOO_LARGE, NOT_STORED, ROLLUP_FAILED};
 use streams::{ApiError, Refusal, Sequence, Stream};
 use subjects::Message;
 
 use super::hosted::{HostedStream, State};
+use super::offsets::{offset_of, sequence_of};
 use super::routes::StreamRoute;
-use super::{offset_of, sequence_of};
 use crate::driver::router::SubjectRouter;
-use crate::driver::routing::{Address, Audience};
+use crate::driver::routing::Audience;
+use crate::driver::signal::Address;
 use crate::driver::sink::DeliveryBatch;
 use crate::metrics::DropReason;
 use crate::record::{self, Spelling, StreamRecord};
@@ -319,14 +320,20 @@ impl HostedStream {
             return Err(PartitionAppendError::NotLeader);
         }
         let stream = &mut state.stream;
-        let log_end = self
-            .partition
-            .log()
-            .map_err(AppendError::Storage)?
-            .log_end();
+        let log = self.partition.log().map_err(AppendError::Storage)?;
+        let log_end = log.log_end();
         let first = sequence_of(log_end);
         let lacks_memory = self.lacks_memory();
+        // The stream may be full because it has the batch.
+        let is_repeated = Batch::parse(bytes).is_ok_and(|batch| log.is_duplicate(&batch.header));
         let staged = self.stage_batches(stream, bytes, first, |stream, record, message| {
+            if is_repeated {
+                return Ok(());
+            }
+            ROLLUP_FAILED.ensure_because(
+                !message.publication().purges_stream(),
+                "only a NATS client may roll a whole stream up",
+            )?;
             stream.check_rules(&message.publication())?;
             check_resources(record, lacks_memory)
         });

@@ -17,7 +17,7 @@ use streams::{
 
 use super::access::StreamUser;
 use super::hosted::HostedStream;
-use super::offset_of;
+use super::offsets::offset_of;
 use crate::driver::router::SubjectRouter;
 use crate::driver::signal::Identity;
 use crate::record::StreamRecord;
@@ -164,6 +164,14 @@ impl SubjectRouter {
         };
         hosted.wait_until_stored(revision).await?;
 
+        let outcome = outcome.map(|mut answer| {
+            // The descriptions of a stream and of a consumer have a configuration.
+            if let Some(config) = answer.get("config") {
+                let is_replicated = config["num_replicas"] != 1;
+                answer["cluster"] = self.placement(&hosted, is_replicated);
+            }
+            answer
+        });
         match (&request.operation, outcome) {
             // A watcher takes "nothing pending" for the end, so the deliveries have to come first.
             (operation @ StreamOperation::ConsumerInfo(_), outcome @ Ok(_)) => {
@@ -172,7 +180,8 @@ impl SubjectRouter {
                 Ok(Managed::Replied)
             }
             (StreamOperation::Info, Ok(mut info)) => {
-                self.add_placement(&hosted, &mut info);
+                let created_ms = hosted.declaration().map_or(0, |stream| stream.created_ms);
+                info["created"] = format_time(created_ms).into();
                 Ok(Managed::Answer(Ok(info.to_string())))
             }
             (_, outcome) => Ok(Managed::Answer(outcome.map(|answer| answer.to_string()))),
@@ -204,12 +213,13 @@ impl SubjectRouter {
         })
     }
 
-    /// Adds what the metadata knows of a stream to its description.
-    fn add_placement(&self, hosted: &HostedStream, info: &mut Value) {
+    /// The nodes of a stream, or only its leader.
+    fn placement(&self, hosted: &HostedStream, is_replicated: bool) -> Value {
         let image = self.node().image();
         let partition = image
             .topic_by_id(hosted.topic())
-            .and_then(|topic| topic.partition(0));
+            .and_then(|topic| topic.partition(0))
+            .filter(|_| is_replicated);
         let followers = partition.into_iter().flat_map(|partition| {
             let others = partition
                 .replicas
@@ -225,13 +235,11 @@ impl SubjectRouter {
             })
         });
 
-        info["created"] =
-            format_time(hosted.declaration().map_or(0, |stream| stream.created_ms)).into();
-        info["cluster"] = json!({
+        json!({
             "name": image.cluster_id(),
             "leader": server_name(self.node().id),
             "replicas": Vec::from_iter(followers),
-        });
+        })
     }
 
     pub(super) async fn serve_usage(

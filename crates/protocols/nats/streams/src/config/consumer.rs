@@ -207,6 +207,10 @@ impl ConsumerConfig {
             (self.flow_control != old.flow_control, "flow control"),
             (self.is_push() != old.is_push(), "push or pull mode"),
             (self.max_waiting != old.max_waiting, "max waiting"),
+            (
+                self.durable_name.is_empty() && !old.durable_name.is_empty(),
+                "durable name",
+            ),
         ];
         changes.iter().try_for_each(|(is_changed, setting)| {
             CONSUMER_CONFIG
@@ -255,7 +259,7 @@ impl ConsumerConfig {
         self.ack_wait = self.backoff.first().copied().unwrap_or(self.ack_wait);
         fill(
             &mut self.inactive_threshold,
-            stream.consumer_limits.inactive_threshold,
+            stream.consumer_limits.inactive_threshold.max(0),
         );
         if self.durable_name.is_empty() {
             fill(&mut self.inactive_threshold, INACTIVE_THRESHOLD_DEFAULT);

@@ -224,6 +224,11 @@ impl StreamConfig {
             "stream name is required and can not contain dots, wildcards or path separators",
         )?;
         require(self.num_replicas <= REPLICAS_MAX, "maximum replicas is 5")?;
+        // Clients read these as 32-bit numbers, and could list no stream otherwise.
+        require(
+            self.max_msg_size.max(self.max_consumers) <= i32::MAX.into(),
+            "max_msg_size and max_consumers need to be <= 2147483647",
+        )?;
         require(
             is_off_or_at_least(self.max_age, SHORTEST_PERIOD),
             "max age needs to be >= 100ms",

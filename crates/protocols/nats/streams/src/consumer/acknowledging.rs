@@ -3,10 +3,10 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Consumer;
-use crate::Sequence;
+use super::state::Consumer;
 use crate::config::consumer::AckPolicy;
 use crate::output::Output;
+use crate::sequence::Sequence;
 use crate::time::{Now, format_time, parse_duration_ms, to_ms};
 
 /// The payload of an acknowledgement.

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use crate::Sequence;
 use crate::filters::Filters;
 use crate::index::{Indexed, MessageIndex};
 use crate::limits::LOOKAHEAD;
+use crate::sequence::Sequence;
 
 /// The capacity of `upcoming` that an idle consumer keeps.
 const IDLE_CAPACITY: usize = 8;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Consumer;
-use crate::Sequence;
+use super::state::Consumer;
 use crate::index::MessageIndex;
 use crate::output::{Audience, Readiness};
+use crate::sequence::Sequence;
 
 /// Names a consumer in a view.
 #[derive(Clone, Debug)]

@@ -2,12 +2,11 @@
 //!
 //! Clients compare the texts of the statuses, so these are nats-server's.
 
-use std::sync::Arc;
-
 use serde::Deserialize;
 
-use super::Consumer;
-use super::serving::{Round, Stop};
+use super::pull_request::Pull;
+use super::round::{Round, Stop};
+use super::state::Consumer;
 use crate::config::limit;
 use crate::json;
 use crate::limits::WAITING_MAX;
@@ -22,53 +21,6 @@ struct PullRequest {
     expires: i64,
     idle_heartbeat: i64,
     no_wait: bool,
-}
-
-#[derive(Debug)]
-pub(super) struct Pull {
-    pub inbox: Arc<str>,
-    messages_left: u64,
-    bytes_left: Option<u64>,
-    expires_ms: Option<i64>,
-    /// The period of its heartbeats, and the time of the next one.
-    heartbeat: Option<(i64, i64)>,
-    /// Whether it ends as soon as the consumer has no message.
-    ends_when_drained: bool,
-    is_no_wait: bool,
-    /// The last round that has looked at its inbox, and what that has found.
-    readiness: (u64, Readiness),
-}
-
-impl Pull {
-    pub fn next_deadline(&self) -> Option<i64> {
-        let heartbeat_ms = self.heartbeat.map(|(_, due_ms)| due_ms);
-        self.expires_ms.into_iter().chain(heartbeat_ms).min()
-    }
-
-    fn readiness(&mut self, round: &Round<'_>) -> Readiness {
-        if self.readiness.0 != round.number {
-            self.readiness = (round.number, round.audience.of_inbox(&self.inbox));
-        }
-        self.readiness.1
-    }
-
-    fn postpone_heartbeat(&mut self, now: Now) {
-        if let Some((period_ms, due_ms)) = &mut self.heartbeat {
-            *due_ms = now.ms.saturating_add(*period_ms);
-        }
-    }
-
-    /// The status that ends it, with what it has not used.
-    fn end(&self, line: &str) -> Output {
-        let headers = status(
-            line,
-            &[
-                ("Nats-Pending-Messages", &self.messages_left),
-                ("Nats-Pending-Bytes", &self.bytes_left.unwrap_or(0)),
-            ],
-        );
-        Output::status(&self.inbox, headers)
-    }
 }
 
 impl Consumer {

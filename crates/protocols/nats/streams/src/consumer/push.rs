@@ -3,37 +3,12 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::Consumer;
-use super::serving::{Round, Stop};
-use crate::config::consumer::ConsumerConfig;
-use crate::limits::FLOW_WINDOW_BYTES;
+use super::push_target::Push;
+use super::round::{Round, Stop};
+use super::state::Consumer;
+use crate::limits::{DENIED_PAUSE_MS, FLOW_WINDOW_BYTES};
 use crate::output::{Audience, Output, Readiness, status};
-use crate::time::{Now, to_ms};
-
-#[derive(Debug)]
-pub(super) struct Push {
-    /// Empty for a pull consumer.
-    pub target: Arc<str>,
-    /// Whether its last turn has found a subscriber.
-    pub is_bound: bool,
-    last_sent_ms: i64,
-    /// What flow control has sent, and the subscriber has not confirmed.
-    unconfirmed_bytes: usize,
-    /// The number of the open request of flow control, and the bytes that its answer confirms.
-    flow_request: Option<(u64, usize)>,
-}
-
-impl Push {
-    pub fn new(config: &ConsumerConfig, now: Now) -> Push {
-        Push {
-            target: config.deliver_subject.as_str().into(),
-            is_bound: false,
-            last_sent_ms: now.ms,
-            unconfirmed_bytes: 0,
-            flow_request: None,
-        }
-    }
-}
+use crate::time::to_ms;
 
 impl Consumer {
     pub(super) fn readiness_of_target(&self, audience: &dyn Audience) -> Readiness {
@@ -88,6 +63,12 @@ impl Consumer {
                 Ok(delivery) => delivery,
                 Err(stop) => return stop,
             };
+            if !round
+                .audience
+                .may_receive(&target, &self.stream_name, delivery.subject())
+            {
+                return Stop::Until(round.now.ms + DENIED_PAUSE_MS);
+            }
             if self.config.flow_control {
                 self.push.unconfirmed_bytes += delivery.size();
             }

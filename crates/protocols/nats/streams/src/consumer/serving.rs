@@ -4,71 +4,19 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::Consumer;
-use crate::Sequence;
+use super::pull_request::Pull;
+use super::round::{Round, Served, Stop};
+use super::state::Consumer;
 use crate::checkpoint::SequencePair;
-use crate::config::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
+use crate::config::consumer::AckPolicy;
 use crate::config::limit;
 use crate::index::{Indexed, MessageIndex};
-use crate::limits::{LAGGING_PAUSE_MS, ROUND_BYTES_MAX, ROUND_MESSAGES_MAX};
-use crate::output::{Audience, Output};
-use crate::time::{NANOS_PER_MS, Now, to_ms};
+use crate::output::Output;
+use crate::time::{NANOS_PER_MS, to_ms};
 
 /// A pull consumer outlasts its `inactive_threshold` by this much, because its reader's next
 /// request may be on its way.
 const PULL_GRACE_MS: i64 = 100;
-/// A rate limit allows a burst of this length.
-const BURST_US: i64 = 100_000;
-
-/// One turn of a stream's consumers, whose deliveries are sent together.
-pub(crate) struct Round<'a> {
-    /// No other round of the stream has it.
-    pub number: u64,
-    pub now: Now,
-    pub audience: &'a dyn Audience,
-    pub index: &'a MessageIndex,
-    pub outputs: &'a mut Vec<Output>,
-    /// The messages that were settled by their delivery.
-    pub settled: Vec<Sequence>,
-    pub messages: usize,
-    pub bytes: usize,
-}
-
-impl Round<'_> {
-    pub fn is_full(&self) -> bool {
-        self.messages >= ROUND_MESSAGES_MAX || self.bytes >= ROUND_BYTES_MAX
-    }
-}
-
-/// What becomes of a consumer after its turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Served {
-    /// It needs another turn at this time, if nothing happens earlier.
-    Idle(Option<i64>),
-    /// It has more to deliver.
-    Unfinished,
-    /// It has had no reader for its `inactive_threshold`.
-    Inactive,
-}
-
-/// Why a consumer delivers no more in its turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stop {
-    /// It has no message, or is paused.
-    Drained,
-    /// It waits for a request, an acknowledgement, or the answer of flow control.
-    Blocked,
-    /// It goes on at this time.
-    Until(i64),
-    RoundFull,
-}
-
-impl Stop {
-    /// The readers have too much to read.
-    pub fn lagging(now: Now) -> Stop {
-        Stop::Until(now.ms + LAGGING_PAUSE_MS)
-    }
-}
 
 /// A message that a consumer would deliver next.
 pub(super) struct NextDelivery<'a> {
@@ -79,51 +27,13 @@ pub(super) struct NextDelivery<'a> {
 }
 
 impl NextDelivery<'_> {
+    pub fn subject(&self) -> &str {
+        self.message.subject
+    }
+
     /// Its size as clients count it.
     pub fn size(&self) -> usize {
         self.message.facts.size as usize + self.reply.len()
-    }
-}
-
-/// Slows a consumer down for `rate_limit_bps`, and for the replay policy `original`.
-#[derive(Debug, Default)]
-pub(super) struct Pace {
-    /// When the rate limit allows the next delivery, in microseconds.
-    allowed_us: i64,
-    /// The messages up to this one keep their pauses.
-    replay_end: Sequence,
-    /// The monotonic time of the first of those, minus its time in the stream.
-    replay_shift_ms: Option<i64>,
-}
-
-impl Pace {
-    pub fn new(config: &ConsumerConfig, index: &MessageIndex) -> Pace {
-        let is_replayed = config.replay_policy == ReplayPolicy::Original;
-        Pace {
-            replay_end: if is_replayed {
-                index.last_sequence()
-            } else {
-                0
-            },
-            ..Pace::default()
-        }
-    }
-
-    /// The earliest time for a delivery.
-    fn earliest_ms(&mut self, message: Indexed<'_>, now: Now) -> i64 {
-        let allowed_ms = self.allowed_us / 1_000;
-        if message.sequence > self.replay_end {
-            return allowed_ms;
-        }
-        let time_ms = message.facts.time_ms;
-        allowed_ms.max(time_ms + *self.replay_shift_ms.get_or_insert(now.ms - time_ms))
-    }
-
-    fn count_bytes(&mut self, bytes: usize, bits_per_second: u64, now: Now) {
-        if let Some(duration_us) = (bytes as u64 * 8_000_000).checked_div(bits_per_second) {
-            let start_us = self.allowed_us.max(now.ms * 1_000 - BURST_US);
-            self.allowed_us = start_us.saturating_add_unsigned(duration_us);
-        }
     }
 }
 
@@ -168,10 +78,7 @@ impl Consumer {
             self.unacked.next_deadline(),
             self.inactive_at(),
             self.next_heartbeat_ms(),
-            self.pulls
-                .iter()
-                .filter_map(super::Pull::next_deadline)
-                .min(),
+            self.pulls.iter().filter_map(Pull::next_deadline).min(),
         ];
         Served::Idle(times.into_iter().flatten().min())
     }
@@ -206,7 +113,9 @@ impl Consumer {
         }
         let message = match self.next_repetition(round.index) {
             Some(message) => message,
-            None if self.is_at_ack_limit() => return Err(Stop::Blocked),
+            None if self.is_at_ack_limit() && self.cursor.pending() > 0 => {
+                return Err(Stop::Blocked);
+            }
             None => self.cursor.peek(round.index).ok_or(Stop::Drained)?,
         };
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use deadlines::Deadlines;
 
-use crate::Sequence;
 use crate::checkpoint::{SequencePair, StoredDelivery};
+use crate::sequence::Sequence;
 use crate::time::Now;
 
 /// The sequences of a page. A checkpoint stores the pages that have changed.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque, vec_deque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::release_slack;
-use crate::Sequence;
+use crate::sequence::Sequence;
 
 /// About the memory of a subject, beside its name.
 const SUBJECT_BYTES: usize = 128;
@@ -114,5 +113,12 @@ impl SubjectTable {
             *self = SubjectTable::default();
         }
         name
+    }
+}
+
+/// Gives back the memory of a list that has shrunk to a quarter.
+pub(super) fn release_slack<T>(list: &mut VecDeque<T>) {
+    if list.capacity() >= 4 * list.len() {
+        list.shrink_to(2 * list.len());
     }
 }

@@ -5,9 +5,8 @@
 use serde::{Deserialize, Serialize};
 use subjects::headers::MESSAGE_ID;
 
-use super::Stream;
 use super::staging::{Growth, StagedMessage};
-use crate::Sequence;
+use super::state::Stream;
 use crate::config::limit;
 use crate::config::stream::Discard;
 use crate::errors::{self, ApiError, NOT_STORED};
@@ -15,6 +14,7 @@ use crate::filters::Filters;
 use crate::index::Facts;
 use crate::limits::HEADER_BYTES_MAX;
 use crate::publication::{Lifetime, Publication, Rollup};
+use crate::sequence::Sequence;
 use crate::time::to_ms;
 
 /// Why a message is not stored.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::Stream;
 use super::management::Caller;
-use crate::Sequence;
+use super::state::Stream;
 use crate::consumer::{Acknowledgement, Round};
 use crate::consumer_table::Turn;
 use crate::endpoint::ConsumerOperation;
 use crate::output::{Audience, Output, status};
+use crate::sequence::Sequence;
 use crate::time::Now;
 
 /// The status that tells a reader to ask again, because another node leads now.
@@ -31,7 +31,11 @@ impl Stream {
             return self.send_status(reply, NO_RESPONDERS);
         };
         if !self.may_use(caller, consumer.config()) {
-            return self.send_status(reply, "403 Permission Denied");
+            // Clients take any answer to an acknowledgement for its confirmation.
+            if operation == ConsumerOperation::Pull {
+                self.send_status(reply, "403 Permission Denied");
+            }
+            return;
         }
 
         match operation {
@@ -70,7 +74,7 @@ impl Stream {
         now: Now,
     ) {
         let Some(acknowledgement) = Acknowledgement::parse(payload) else {
-            return self.send_status(reply, "400 Bad Request");
+            return;
         };
         let outcome = self.consumers.update(name, |consumer| {
             let was_blocked = consumer.is_at_ack_limit() && consumer.has_reader();
@@ -103,7 +107,7 @@ impl Stream {
         }
     }
 
-    /// Sends the answer to a request after all deliveries that it may count.
+    /// Sends an answer after all deliveries that were decided before it.
     pub fn reply_in_order(&mut self, reply: String, body: String) {
         self.outputs.push(Output::Reply(reply, body));
     }
@@ -136,6 +140,16 @@ impl Stream {
             self.delete_consumer(&name);
         }
         std::mem::take(&mut self.outputs)
+    }
+
+    /// Ends all waiting pulls, because the last node stops. Returns the statuses for their readers.
+    pub fn announce_shutdown(&mut self) -> Vec<Output> {
+        let mut statuses = Vec::new();
+        self.consumers.visit_all(|consumer| {
+            consumer.dismiss_readers("409 Server Shutdown", &mut statuses);
+            Turn::Unneeded
+        });
+        statuses
     }
 
     /// Ends the stream at this node. Returns the last statuses for its readers.

@@ -1,72 +1,18 @@
 //! Removes the messages that have outlived `max_age` or their own `Nats-TTL`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use deadlines::Deadlines;
 use subjects::headers::HeaderBlockBuilder;
 
-use super::Stream;
-use crate::Sequence;
+use super::state::Stream;
 use crate::index::Indexed;
 use crate::limits::EXPIRIES_PER_STEP;
-use crate::publication::{Lifetime, MARKER_REASON, ROLLUP, TTL};
+use crate::publication::{MARKER_REASON, ROLLUP, TTL};
+use crate::sequence::Sequence;
 use crate::time::{NANOS_PER_SECOND, to_ms};
 
-/// About the memory of a message's own lifetime.
-const BYTES_PER_LIFETIME: usize = 80;
 /// The markers of one append.
 const MARKERS_MAX: usize = 256;
-
-#[derive(Debug, Default)]
-pub(super) struct Expiry {
-    /// The end of each message with a lifetime of its own. `None` if it never ends.
-    ends: BTreeMap<Sequence, Option<i64>>,
-    deadlines: Deadlines<i64, Sequence>,
-    /// `max_age` has passed over all messages before this one.
-    aged_end: Sequence,
-    /// The subjects whose last message has expired, and that need a delete marker.
-    emptied: BTreeSet<Arc<str>>,
-}
-
-impl Expiry {
-    /// Notes a new message.
-    pub fn add(
-        &mut self,
-        sequence: Sequence,
-        subject: &str,
-        time_ms: i64,
-        lifetime: Option<Lifetime>,
-    ) {
-        self.emptied.remove(subject);
-        let end_ms = match lifetime {
-            None => return,
-            Some(Lifetime::Unlimited) => None,
-            Some(Lifetime::Ms(ms)) => Some(time_ms.saturating_add(ms)),
-        };
-        self.ends.insert(sequence, end_ms);
-        self.deadlines.reschedule(&sequence, None, end_ms);
-    }
-
-    pub fn remove(&mut self, sequence: Sequence) {
-        if let Some(end_ms) = self.ends.remove(&sequence) {
-            self.deadlines.reschedule(&sequence, end_ms, None);
-        }
-    }
-
-    pub fn clear_lifetimes(&mut self) {
-        self.ends.clear();
-        self.deadlines = Deadlines::default();
-    }
-
-    pub fn has_emptied_subjects(&self) -> bool {
-        !self.emptied.is_empty()
-    }
-
-    pub fn memory_bytes(&self) -> usize {
-        self.ends.len() * BYTES_PER_LIFETIME
-    }
-}
 
 impl Stream {
     /// The time of day at which the next message expires.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Stream;
-use crate::Sequence;
+use super::state::Stream;
 use crate::errors::{ApiError, BAD_REQUEST};
 use crate::filters::Filters;
 use crate::json;
+use crate::sequence::Sequence;
 use crate::time::parse_time;
 
 /// Which message a client wants.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::Stream;
-use crate::Sequence;
+use super::state::Stream;
 use crate::consumer::inspection::{ConsumerBacklog, MessageStatus};
 use crate::output::Audience;
+use crate::sequence::Sequence;
 
 impl Stream {
     /// The number of its messages.

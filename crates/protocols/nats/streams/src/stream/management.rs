@@ -3,22 +3,23 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::Stream;
-use crate::Sequence;
+use super::state::Stream;
 use crate::config::consumer::ConsumerConfig;
+use crate::config::stream::Retention;
 use crate::endpoint::StreamOperation;
 use crate::errors::{self, ApiError, DENIED};
 use crate::filters::Filters;
 use crate::json;
 use crate::limits::DETAILS_MAX;
 use crate::output::Audience;
+use crate::sequence::Sequence;
 use crate::time::{NO_TIME, Now, format_time};
 
 /// The permissions of a user, as far as they depend on a stream's consumers and subjects.
 pub trait Caller {
     /// Whether it may read the stream's messages that a filter selects.
     fn may_read(&self, filter: &str) -> bool;
-    /// Whether it may use the durable consumer with this name.
+    /// Whether it may share the progress of the consumer with this name.
     fn may_join(&self, name: &str) -> bool;
     /// Whether it may have messages sent to a subject.
     fn may_deliver_to(&self, subject: &str) -> bool;
@@ -95,12 +96,15 @@ impl Stream {
             || (overlapping.peek().is_some() && overlapping.all(|subject| caller.may_read(subject)))
     }
 
-    /// Whether a user may create, read and change a consumer.
+    /// Whether a user may create, read and change a consumer. One whose progress matters to others
+    /// is a group.
     pub(super) fn may_use(&self, caller: &dyn Caller, config: &ConsumerConfig) -> bool {
+        let is_private =
+            config.durable_name.is_empty() && self.config.retention == Retention::Limits;
         config
             .filter_texts()
             .all(|filter| self.may_read(caller, filter))
-            && (config.durable_name.is_empty() || caller.may_join(&config.durable_name))
+            && (is_private || caller.may_join(&config.name))
     }
 
     fn info(&self, request: &InfoRequest, context: RequestContext<'_>) -> Result<Value, ApiError> {

@@ -3,10 +3,9 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::Stream;
 use super::consuming::CONSUMER_DELETED;
 use super::management::RequestContext;
-use crate::Sequence;
+use super::state::Stream;
 use crate::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::config::limit;
 use crate::config::stream::Retention;
@@ -16,6 +15,7 @@ use crate::errors::{self, ApiError, DENIED};
 use crate::json;
 use crate::limits::{CONSUMERS_MAX, INFOS_PER_PAGE, NAMES_PER_PAGE};
 use crate::output::{Output, status};
+use crate::sequence::Sequence;
 use crate::time::{NANOS_PER_MS, NO_TIME, parse_time};
 
 #[derive(Deserialize)]
@@ -77,7 +77,7 @@ impl Stream {
         DENIED.ensure_because(
             self.may_use(context.caller, config),
             "a consumer needs the permission 'read' on its subjects or its stream's topic, \
-             and a durable one also on the group of its name",
+             and also on the group of its name if it is durable or removes messages",
         )
     }
 
@@ -152,9 +152,13 @@ impl Stream {
             request.pedantic != Some(true),
             "Walser does not support the setting pedantic",
         )?;
-        let fields = request
+        let mut fields = request
             .config
             .ok_or_else(|| errors::CONFIG_REQUIRED.error())?;
+        // The name in the subject counts.
+        if name.is_some() {
+            fields.remove("name");
+        }
         let mut config =
             ConsumerConfig::parse(fields, name.unwrap_or(context.random_name), &self.config)?;
         errors::CONSUMER_MISMATCH.ensure(name.is_none_or(|name| name == config.name))?;

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Stream;
-use crate::Sequence;
+use super::state::Stream;
 use crate::checkpoint::{
     ConsumerPart, Header, Key, SequencePair, StoredDefinition, StoredDelivery, StoredPage,
     StoredProgress, decode,
@@ -17,6 +16,7 @@ use crate::consumer::Consumer;
 use crate::index::PAGE_LEN;
 use crate::json;
 use crate::publication::Publication;
+use crate::sequence::Sequence;
 use crate::time::{Now, to_ms};
 
 /// A stream that is being loaded.
@@ -36,6 +36,8 @@ pub struct Replay {
 #[derive(Debug, Default)]
 struct Stored {
     pages: BTreeMap<u64, StoredPage>,
+    /// Whether damage has taken a page. The stream then keeps every message that the log has.
+    lacks_pages: bool,
     consumers: BTreeMap<String, StoredConsumer>,
 }
 
@@ -107,6 +109,11 @@ impl Replay {
             }
         }
 
+        let runs = stored.pages.values().flatten();
+        let listed_count: u64 = runs.map(|(_, len)| u64::from(*len)).sum();
+        stored.lacks_pages =
+            header.is_some_and(|header: Header| header.message_count != listed_count);
+
         Ok(Replay {
             stream: Stream::new(config),
             declared,
@@ -150,7 +157,7 @@ impl Replay {
         let Some(stored) = &self.stored else {
             return stream.commit(message);
         };
-        if stored.has_message(sequence) {
+        if stored.lacks_pages || stored.has_message(sequence) {
             stream
                 .index
                 .insert(sequence, &message.subject, message.facts);
@@ -173,7 +180,9 @@ impl Replay {
         stream
             .index
             .skip_to(header.last_sequence, header.last_time_ms);
-        stream.index.take_changed_pages();
+        if !stored.lacks_pages {
+            stream.index.take_changed_pages();
+        }
         for (page, runs) in stored.pages {
             if runs != stream.stored_page(page) {
                 stream.index.mark_changed(page);

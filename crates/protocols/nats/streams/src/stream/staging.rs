@@ -4,9 +4,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::Sequence;
 use crate::index::Facts;
 use crate::publication::{Lifetime, Rollup};
+use crate::sequence::Sequence;
 
 /// The capacity that an idle stream keeps.
 const IDLE_CAPACITY: usize = 256;

@@ -161,7 +161,6 @@ fn a_consumer_gets_defaults() {
 fn a_refused_consumer_setting_has_its_code() {
     let mut leader = Leader::new(json!({}));
     for (settings, err_code) in [
-        (json!({"name": "D"}), 10132),
         (json!({"durable_name": "D"}), 10017),
         (json!({"num_replicas": 3}), 10126),
         (json!({"ack_wait": -1}), 10183),

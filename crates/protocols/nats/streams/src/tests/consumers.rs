@@ -238,3 +238,60 @@ fn a_user_reaches_only_the_consumers_whose_messages_it_may_read() {
     leader.clients.denied.clear();
     assert_eq!(leader.consumer_info("C")["num_ack_pending"], 1);
 }
+
+#[test]
+fn a_push_consumer_waits_for_a_subscriber_that_may_read_its_message() {
+    let mut leader = Leader::with_consumer(json!({"deliver_subject": "out"}));
+    leader.clients.denied.insert("a");
+    leader.publish("a");
+    assert_eq!(leader.take_sent(), NO_OUTPUTS);
+
+    leader.clients.denied.clear();
+    leader.wait(1_000);
+    assert_eq!(leader.take_sent(), ["out #1"]);
+}
+
+#[test]
+fn a_refused_acknowledgement_gets_no_answer() {
+    let mut leader = Leader::with_consumer(json!({}));
+    leader.publish("a");
+    leader.fetch("C", 1);
+    leader.send("$JS.ACK.S.C.1.1.1.0.0", "i", b"nonsense");
+    leader.clients.denied.insert("C");
+    leader.send("$JS.ACK.S.C.1.1.1.0.0", "i", b"+ACK");
+
+    assert_eq!(leader.take_sent(), NO_OUTPUTS);
+    assert_eq!(leader.checkpoint(), NO_OUTPUTS);
+}
+
+#[test]
+fn a_consumer_that_removes_messages_needs_its_group() {
+    for (retention, is_allowed) in [("limits", true), ("workqueue", false), ("interest", false)] {
+        let mut leader = Leader::new(json!({"retention": retention}));
+        leader.clients.denied.insert("C");
+        let created = leader.put_consumer("C", json!({"durable_name": "", "filter_subject": "a"}));
+        assert_eq!(created.is_ok(), is_allowed, "{retention}");
+    }
+}
+
+#[test]
+fn an_update_keeps_a_consumer_durable() {
+    let mut leader = Leader::with_consumer(json!({}));
+    let updated = leader.put_consumer("C", json!({"durable_name": ""}));
+    assert_eq!(updated, Err(10012));
+}
+
+#[test]
+fn a_stop_ends_the_pulls_and_stores_the_progress() {
+    let mut leader = Leader::with_consumer(json!({}));
+    leader.publish("a");
+    leader.checkpoint();
+    leader.fetch("C", 1);
+    leader.acknowledge("C", 1, "+ACK");
+    leader.pull("i", 1);
+
+    leader.outputs = leader.stream.announce_shutdown();
+    assert_eq!(leader.take_sent(), ["i 409 Server Shutdown"]);
+    leader.stream.flush_progress();
+    assert_eq!(leader.stream.urgency(), crate::Urgency::Awaited);
+}

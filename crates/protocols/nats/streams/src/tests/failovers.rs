@@ -374,3 +374,21 @@ proptest! {
         check_failovers(retention, limits, &steps);
     }
 }
+
+#[test]
+fn a_lost_page_of_a_checkpoint_removes_no_message() {
+    let mut leader = Leader::new(json!({}));
+    leader.publish("a b c");
+    leader.checkpoint();
+    let crate::Change::Delete(page) = crate::checkpoint::Key::Page(0).delete() else {
+        unreachable!()
+    };
+    leader.checkpoints.remove(&page).unwrap();
+
+    for _ in 0..2 {
+        leader.fail_over();
+        assert_eq!(leader.messages(), [1, 2, 3]);
+        leader.checkpoint();
+    }
+    assert!(leader.checkpoints.contains_key(&page));
+}

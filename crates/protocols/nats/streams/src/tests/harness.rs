@@ -64,6 +64,10 @@ impl Audience for Clients {
     fn of_deliver_subject(&self, subject: &str, _group: &str) -> Readiness {
         self.of_inbox(subject)
     }
+
+    fn may_receive(&self, _target: &str, _stream: &str, subject: &str) -> bool {
+        !self.denied.contains(subject)
+    }
 }
 
 impl Caller for Clients {
@@ -112,7 +116,7 @@ pub struct Leader {
     pub committed_end: Sequence,
     /// Up to this sequence, the log is the one that the stored checkpoints have seen.
     last_unchanged: Sequence,
-    checkpoints: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub checkpoints: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Leader {

@@ -10,12 +10,9 @@ use serde_json::{Value, json};
 use streams::json;
 use streams::limits::{INFOS_PER_PAGE, NAMES_PER_PAGE};
 
-use super::{ApiRequest, ApiResult};
+use super::request::{ApiRequest, ApiResult};
 use crate::driver::jetstream::requests::CountUsage;
 use crate::limits::API_TIMEOUT;
-
-/// The level of the API from which clients use the lifetimes of messages, and pause consumers.
-pub(crate) const API_LEVEL: u8 = 1;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -130,7 +127,7 @@ impl ApiRequest {
                 "storage_max_stream_bytes": -1,
                 "max_bytes_required": false,
             },
-            "api": {"level": API_LEVEL, "total": 0, "errors": 0},
+            "api": {"level": streams::limits::API_LEVEL, "total": 0, "errors": 0},
         }))
     }
 }

@@ -7,7 +7,7 @@ use streams::errors::{DENIED, MESSAGE_NOT_FOUND, STREAM_NOT_FOUND};
 use streams::{GetRequest, format_time, status};
 use subjects::headers::{HeaderBlockBuilder, NO_RESPONDERS};
 
-use super::{ApiRequest, ApiResult, to_api_error};
+use super::request::{ApiRequest, ApiResult, to_api_error};
 use crate::driver::jetstream::requests::{Get, GetOutcome, StoredMessage};
 use crate::limits::API_TIMEOUT;
 
@@ -39,12 +39,13 @@ impl ApiRequest {
     pub(super) async fn answer_direct_get(&self, name: &str, subject: Option<&str>) {
         let request = match (subject, &self.message.payload[..]) {
             (Some(subject), []) => GetRequest::Last(subject.to_owned()),
-            (None, []) => return self.reply(&status("408 Empty Request", &[]), &[]),
+            (None, [] | b"{}") => return self.reply(&status("408 Empty Request", &[]), &[]),
             (Some(_), _) => return self.reply(&status("408 Bad Request", &[]), &[]),
             (None, body) => match GetRequest::parse(body) {
                 Ok(request) => request,
                 Err(error) => {
-                    return self.reply(&status(format_args!("408 Bad Request - {error}"), &[]), &[]);
+                    return self
+                        .reply(&status(format_args!("408 Bad Request - {error}"), &[]), &[]);
                 }
             },
         };

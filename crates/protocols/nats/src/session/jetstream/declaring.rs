@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use broker::admin::{AdminOperation, Administration, ChangePlan, ExecutionMode, value_change};
-use broker::streams::{StreamChange, StreamDeclaration};
+use broker::streams::{STREAMS_MAX, StreamChange, StreamDeclaration};
 use broker::{CreateTopic, SubmitMode, TopicError};
 use gateway::{InternalClient, Kind, reject_internal_topic, retry_while_unavailable, unavailable};
 use serde_json::{Value, json};
-use streams::errors::{DENIED, STREAM_EXISTS, SUBJECTS_OVERLAP};
+use streams::errors::{DENIED, STREAM_EXISTS, STREAMS_EXHAUSTED, SUBJECTS_OVERLAP};
 use streams::{Compression, Storage, StreamConfig};
 
-use super::{ApiRequest, ApiResult, to_api_error};
+use super::request::{ApiRequest, ApiResult, to_api_error};
+use crate::driver::signal::Identity;
 
 /// The largest `nats.max.payload.bytes`, with room for a subject and the framing.
 const BATCH_BYTES_MAX: &str = "9437184";
@@ -110,6 +111,7 @@ impl ApiRequest {
         config.check_new()?;
         let gateway = self.agent.gateway();
         if gateway.image().topic(name).is_none() {
+            STREAMS_EXHAUSTED.ensure(gateway.image().streams().len() < STREAMS_MAX)?;
             self.check_subjects(&config, &[])?;
             match self.declare(&config, None).await {
                 // Another request was faster, and this node's metadata may lack its topic.
@@ -168,14 +170,21 @@ impl ApiRequest {
     /// Checks the subjects that a stream does not have yet. The permissions on its topic will open
     /// them to others, so the client must be able to read and write them without those.
     fn check_subjects(&self, config: &StreamConfig, old: &[String]) -> ApiResult<()> {
-        let image = self.agent.gateway().image();
+        let gateway = self.agent.gateway();
+        let image = gateway.image();
+        let Identity { principal, address } = &*self.identity;
+        let permits = |action, subject| {
+            gateway
+                .guard()
+                .permits_whole_nats_filter((principal, *address), action, (subject, ""))
+        };
         for subject in config
             .subjects
             .iter()
             .filter(|subject| !old.contains(subject))
         {
             DENIED.ensure_because(
-                self.permits(Action::Read, subject, "") && self.permits(Action::Write, subject, ""),
+                permits(Action::Read, subject) && permits(Action::Write, subject),
                 format_args!(
                     "a stream needs the permissions 'read' and 'write' on the subject {subject}"
                 ),

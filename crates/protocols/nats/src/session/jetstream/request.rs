@@ -2,10 +2,6 @@
 //!
 //! The metadata has the streams, and their leaders have everything else.
 
-mod declaring;
-mod getting;
-pub(crate) mod listing;
-
 use std::sync::Arc;
 
 use broker::TopicId;
@@ -26,17 +22,17 @@ use crate::driver::signal::Identity;
 use crate::driver::sink::DeliveryBatch;
 use crate::limits::{API_RETRY_PAUSE, API_TIMEOUT};
 
-type ApiResult<T> = Result<T, ApiError>;
+pub(super) type ApiResult<T> = Result<T, ApiError>;
 
 /// One request of a client.
-pub(crate) struct ApiRequest {
+pub(super) struct ApiRequest {
     pub agent: NatsAgent,
     pub identity: Arc<Identity>,
     pub message: OwnedMessage,
 }
 
 /// Converts an error of the gateway.
-pub(crate) fn to_api_error(error: Error) -> ApiError {
+pub(super) fn to_api_error(error: Error) -> ApiError {
     match error.kind {
         Kind::Denied => DENIED.because(error),
         Kind::NoTopic | Kind::NotFound => STREAM_NOT_FOUND.error(),
@@ -89,7 +85,7 @@ impl ApiRequest {
         self.reply(&[], response_body(kind, outcome).as_bytes());
     }
 
-    fn reply(&self, headers: &[u8], payload: &[u8]) {
+    pub(super) fn reply(&self, headers: &[u8], payload: &[u8]) {
         let reply = Message {
             subject: &self.message.reply,
             reply: "",
@@ -103,7 +99,7 @@ impl ApiRequest {
 
     /// Whether the ACLs allow an action on the subjects of a filter. `topic` stores them, or is
     /// empty.
-    fn permits(&self, action: Action, filter: &str, topic: &str) -> bool {
+    pub(super) fn permits(&self, action: Action, filter: &str, topic: &str) -> bool {
         let Identity { principal, address } = &*self.identity;
         self.agent.gateway().guard().permits_nats_subject(
             (principal, *address),
@@ -114,7 +110,7 @@ impl ApiRequest {
 
     /// Whether the client may know a stream: it may describe its topic, or read or write one of its
     /// subjects.
-    fn may_see(&self, name: &str, stream: &StreamDeclaration) -> bool {
+    pub(super) fn may_see(&self, name: &str, stream: &StreamDeclaration) -> bool {
         let may_use = |subject: &String| {
             self.permits(Action::Read, subject, name) || self.permits(Action::Write, subject, name)
         };
@@ -124,7 +120,7 @@ impl ApiRequest {
     }
 
     /// A stream that the client may know.
-    fn visible_stream(&self, name: &str) -> ApiResult<Arc<StreamDeclaration>> {
+    pub(super) fn visible_stream(&self, name: &str) -> ApiResult<Arc<StreamDeclaration>> {
         let image = self.agent.gateway().image();
         let stream = image
             .streams()
@@ -172,7 +168,7 @@ impl ApiRequest {
     }
 
     /// The description of a stream.
-    async fn stream_info(&self, name: &str, topic: TopicId) -> ApiResult<Value> {
+    pub(super) async fn stream_info(&self, name: &str, topic: TopicId) -> ApiResult<Value> {
         let info = self
             .call_leader(name, topic, StreamOperation::Info, Bytes::new())
             .await?;
