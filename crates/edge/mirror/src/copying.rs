@@ -8,6 +8,7 @@
 mod compare;
 mod deletions;
 mod fetch;
+mod fetch_connections;
 mod source_clients;
 mod steps;
 mod worker;
@@ -21,7 +22,8 @@ use env::JoinSet;
 use env::clock::sleep;
 use metadata::mirrors::{Mirror, MirrorStage};
 
-use self::source_clients::{FetchConnections, SourceClients};
+use self::fetch_connections::FetchConnections;
+use self::source_clients::SourceClients;
 use self::worker::{NextAction, PartitionKey, PartitionWorker};
 use crate::fetch_group::FetchGroup;
 use crate::limits::{ASKED_AT_ONCE, KEEPALIVE_INTERVAL, RETRY_PAUSE, STEPS_AT_ONCE};

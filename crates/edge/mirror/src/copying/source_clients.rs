@@ -7,8 +7,8 @@ use records::{LeaderEpoch, Offset};
 use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 
+use super::fetch_connections::FetchConnections;
 use super::worker::PartitionWorker;
-use crate::fetch_group::Traffic;
 use crate::source::{FETCH_WITH_EPOCH, Source, fetch_isolation_level};
 
 /// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic
@@ -42,34 +42,6 @@ impl SourceClients {
         let active = self.active_fetches.connect_to_node(node).await?;
         let quiet = self.quiet_fetches.connect_to_node(node).await?;
         Ok(FetchConnections { active, quiet })
-    }
-}
-
-/// The connections for fetches from one node of the source. A node responds in the order of the
-/// requests, so on a single connection the quiet partitions' long poll would delay the active ones.
-pub(super) struct FetchConnections {
-    active: Connection,
-    quiet: Connection,
-}
-
-impl FetchConnections {
-    pub(super) fn for_traffic(&self, traffic: Traffic) -> &Connection {
-        match traffic {
-            Traffic::Active => &self.active,
-            Traffic::Quiet => &self.quiet,
-        }
-    }
-
-    /// The connection that fetches with this `traffic` do not use.
-    pub(super) fn other_than(&self, traffic: Traffic) -> &Connection {
-        match traffic {
-            Traffic::Active => &self.quiet,
-            Traffic::Quiet => &self.active,
-        }
-    }
-
-    pub(super) fn is_any_lost(&self) -> bool {
-        self.active.is_lost() || self.quiet.is_lost()
     }
 }
 

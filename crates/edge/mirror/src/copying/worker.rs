@@ -10,7 +10,7 @@ use metadata::mirrors::{MirrorPhase, MirrorStage, MirrorStep, MirroredPartition,
 use records::{LeaderEpoch, Offset};
 
 use super::deletions::state::DeletionCheck;
-use super::source_clients::FetchConnections;
+use super::fetch_connections::FetchConnections;
 use crate::copy_flags::CopyFlags;
 use crate::fetch_group::{FetchGroup, Traffic};
 use crate::limits::{CLOCK_SKEW_MS_MAX, DOUBT, RETRY_PAUSE, STILL};
