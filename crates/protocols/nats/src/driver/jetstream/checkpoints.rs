@@ -129,7 +129,7 @@ impl SubjectRouter {
                 Ok(Some(_)) => break,
                 Ok(None) => return Err(not_hosted()),
                 Err(error) => {
-                    tracing::debug!(stream = %hosted.name(), %error, "a checkpoint is not stored yet")
+                    tracing::debug!(stream = %hosted.name(), %error, "a checkpoint is not stored yet");
                 }
             }
             sleep(RETRY_BACKOFF).await;

@@ -108,7 +108,7 @@ impl SubjectRouter {
             .update(|state, now| {
                 state
                     .stream
-                    .consume(consumer, operation, message, &user, now)
+                    .consume(consumer, operation, message, &user, now);
             })
             .is_err()
         {

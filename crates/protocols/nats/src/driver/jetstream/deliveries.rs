@@ -238,7 +238,7 @@ impl SubjectRouter {
                 );
             }
             Output::Watch(subject, consumer) => {
-                watchers.watch(subject.clone(), hosted, consumer.clone())
+                watchers.watch(subject.clone(), hosted, consumer.clone());
             }
             Output::Unwatch(subject, consumer) => watchers.unwatch(subject, hosted, consumer),
         }

@@ -39,7 +39,7 @@ impl SubjectRouter {
                     tracing::warn!(stream = %hosted.name(), %error, "cannot load the stream; trying again");
                 }
                 Err(error) => {
-                    tracing::debug!(stream = %hosted.name(), %error, "the stream is not loaded yet")
+                    tracing::debug!(stream = %hosted.name(), %error, "the stream is not loaded yet");
                 }
             }
             sleep(RETRY_BACKOFF / 5).await;

@@ -52,7 +52,7 @@ impl ApiRequest {
 
         match self.find(name, request, true).await {
             Ok(GetOutcome::Found(found)) => {
-                self.reply(&direct_headers(name, &found), &found.payload)
+                self.reply(&direct_headers(name, &found), &found.payload);
             }
             Ok(GetOutcome::Missing) => self.reply(&status("404 Message Not Found", &[]), &[]),
             Ok(GetOutcome::NotServed) => self.reply(NO_RESPONDERS, &[]),

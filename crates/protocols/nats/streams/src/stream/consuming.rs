@@ -48,7 +48,7 @@ impl Stream {
             // After a failover, the message may have to be delivered again. So there is no answer.
             ConsumerOperation::Acknowledge(sequence) if !consumer.has_delivered(sequence) => {}
             ConsumerOperation::Acknowledge(sequence) => {
-                self.acknowledge(name, sequence, reply, payload, now)
+                self.acknowledge(name, sequence, reply, payload, now);
             }
         }
     }

@@ -389,7 +389,7 @@ impl Leader {
             match change {
                 Change::Put(key, value) => _ = self.checkpoints.insert(key, value),
                 Change::Delete(prefix) => {
-                    self.checkpoints.retain(|key, _| !key.starts_with(&prefix))
+                    self.checkpoints.retain(|key, _| !key.starts_with(&prefix));
                 }
             }
         }

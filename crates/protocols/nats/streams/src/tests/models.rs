@@ -120,7 +120,7 @@ fn check_index(steps: &[Step]) {
         for sequence in model.apply(step) {
             match *step {
                 Step::Insert(subject, _) => {
-                    index.insert(sequence, &Arc::from(subject), facts_of(sequence))
+                    index.insert(sequence, &Arc::from(subject), facts_of(sequence));
                 }
                 Step::Remove(_) | Step::RemoveSubject(_) => {
                     assert!(index.remove(sequence).is_some());
