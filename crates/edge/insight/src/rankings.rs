@@ -50,7 +50,7 @@ impl PartialEq for Viewer {
     }
 }
 
-/// Who has requested a ranking, and with which filters.
+/// The requester of a ranking, and its filters.
 #[derive(PartialEq)]
 struct RankingKey<Q> {
     viewer: Viewer,

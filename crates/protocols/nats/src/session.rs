@@ -573,7 +573,7 @@ fn may_name(
     if target.is_empty() {
         return true;
     }
-    // The reply would be a request to JetStream with the permissions of whoever sends it.
+    // The reply would be a request to JetStream with the permissions of its sender.
     if Endpoint::parse(target).is_some() {
         return false;
     }

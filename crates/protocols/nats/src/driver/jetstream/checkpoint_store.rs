@@ -66,7 +66,7 @@ impl CheckpointStore {
         )
     }
 
-    /// Has the keys of deleted streams removed.
+    /// Schedules the removal of the keys of deleted streams.
     pub fn request_sweep(&mut self, now: Duration) -> Step<CheckpointStore> {
         self.sweep_at = Some(now);
         step_with(Vec::new())

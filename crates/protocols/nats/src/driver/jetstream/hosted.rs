@@ -235,7 +235,7 @@ impl HostedStream {
         }
     }
 
-    /// Has the stream's task commit the records below `end`.
+    /// Makes the stream's task commit the records below `end`.
     pub fn watch_commit(&self, state: &mut State, end: Offset) {
         let is_watching = state.watched_end > state.committed_end;
         state.watched_end = state.watched_end.max(end);

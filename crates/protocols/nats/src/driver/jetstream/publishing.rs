@@ -49,7 +49,7 @@ pub(crate) enum Published {
     Refused(Vec<Refusal>),
 }
 
-/// Has the stream's task commit a request's records if the request is dropped before that.
+/// Leaves the commit of a request's records to the stream's task if the request is dropped.
 struct CommitGuard<'a>(&'a HostedStream, Offset);
 
 impl Drop for CommitGuard<'_> {

@@ -175,7 +175,7 @@ impl ApiRequest {
         Ok(info.unwrap_or_default())
     }
 
-    /// Has the leader of a stream carry out an operation, and follows a failover as far as that
+    /// Sends an operation to the leader of a stream, and follows a failover as far as that
     /// repeats no effect.
     async fn call_leader(
         &self,

@@ -25,7 +25,7 @@ pub trait Caller {
     fn may_deliver_to(&self, subject: &str) -> bool;
 }
 
-/// Who makes a request, and when.
+/// The user and the time of a request.
 #[derive(Clone, Copy)]
 pub struct RequestContext<'a> {
     /// Its user.

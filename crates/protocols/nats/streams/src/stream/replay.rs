@@ -130,7 +130,7 @@ impl Replay {
         self.header.map(|header| header.leader_epoch)
     }
 
-    /// Says up to which sequence the log is still that of [`Replay::leader_epoch`]. If it has lost
+    /// Sets the last sequence that the log still has of [`Replay::leader_epoch`]. If it has lost
     /// messages, other ones take their sequences.
     pub fn truncate(&mut self, last_sequence: Sequence) {
         if let Some(header) = self
