@@ -11,7 +11,6 @@ MIRRORS = "Walser refuses a stream with a mirror or with sources."
 TRANSFORMS = "Walser refuses subject transforms."
 REPUBLISH = "Walser refuses `republish`."
 FIRST_SEQUENCE = "Walser refuses `first_seq`."
-PLACEMENT = "Walser refuses `placement`."
 SCHEDULES = "Walser refuses message schedules."
 PRIORITY_GROUPS = "Walser refuses priority groups."
 SAMPLING = "Walser refuses `sample_freq`."
@@ -67,7 +66,6 @@ EXPECTED = {
     },
     "legacy": IN_BOTH_SUITES | {
         "TestAccountInfo": ACCOUNTS,
-        "TestJetStreamClusterPlacement": PLACEMENT,
         "TestJetStreamCrossAccountMirrorsAndSources": ACCOUNTS,
         "TestJetStreamDomain": DOMAINS,
         "TestJetStreamDomainInPubAck": DOMAINS,
