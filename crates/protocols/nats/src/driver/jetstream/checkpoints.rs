@@ -195,7 +195,8 @@ impl SubjectRouter {
     }
 
     async fn trim_log(&self, hosted: &HostedStream, first: Sequence) -> Result<()> {
-        let (node, partition) = (hosted.node.clone(), hosted.partition.clone());
+        let node = hosted.node.clone();
+        let partition = hosted.partition.clone();
         let trim = move || delete_records(&node, &partition, Some(offset_of(first)), |_| Ok(()));
         let trimmed = self
             .internal_client

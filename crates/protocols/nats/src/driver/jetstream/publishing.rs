@@ -124,10 +124,12 @@ impl SubjectRouter {
         drop(table);
 
         let Some(route) = route else { return };
-        let (router, message) = (self.clone(), message.to_owned_message());
+        let router = self.clone();
+        let message = message.to_owned_message();
         self.internal_client.spawn(async move {
             let link = &router.internal_client.router;
-            let (deadlines, epoch) = (link.deadlines_after(CALL_TIME_MAX), link.link().epoch());
+            let deadlines = link.deadlines_after(CALL_TIME_MAX);
+            let epoch = link.link().epoch();
             let outcome = router
                 .publish_to_stream(&route, &[message.view()], deadlines, epoch)
                 .await;

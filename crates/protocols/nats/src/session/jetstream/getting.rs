@@ -101,7 +101,8 @@ fn direct_headers(stream: &str, message: &StoredMessage) -> Vec<u8> {
             .iter()
             .any(|origin| origin.as_bytes().eq_ignore_ascii_case(name))
     };
-    let (sequence, time) = (message.sequence.to_string(), format_time(message.time_ms));
+    let sequence = message.sequence.to_string();
+    let time = format_time(message.time_ms);
     let origin = ORIGIN_HEADERS
         .into_iter()
         .zip([stream, &message.subject, &sequence, &time]);
