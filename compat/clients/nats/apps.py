@@ -7,7 +7,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Awaitable
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from clients.nats import python_app, tool
@@ -20,28 +20,38 @@ from harness.suite import node_program
 HERE = Path(__file__).resolve().parent
 
 
-def build(folder: str, directory: Path) -> None:
+def build(source: Path, directory: Path) -> None:
     """Fetches a client, and compiles its program to `app`."""
-    shutil.copytree(HERE / folder, directory, dirs_exist_ok=True, copy_function=shutil.copy)
-    if folder == "go":
+    suite, language = source.parts[-2:]
+    shutil.copytree(source, directory, dirs_exist_ok=True, copy_function=shutil.copy)
+    if language == "go":
         steps = [[install.go(), "vet", "."], [install.go(), "build", "-buildvcs=false", "-o", "app", "."]]
     else:
-        target = CACHE / "nats-rust-target"
+        target = CACHE / f"{suite}-rust-target"
         steps = [["nice", "cargo", "build", "--locked", "--quiet", f"--target-dir={target}"], ["cp", f"{target}/debug/app", "app"]]
     for step in steps:
         install.run(
-            f"the NATS client for {folder}", step, directory, os.environ | {"GOTOOLCHAIN": "local"}, install.RUST_SECONDS_MAX
+            f"the NATS client for {language}", step, directory, os.environ | {"GOTOOLCHAIN": "local"}, install.RUST_SECONDS_MAX
         )
 
 
 @cache
-def command(client: str) -> list[str]:
-    """Installs a client, and returns what starts its program."""
+def command(client: str, suite: Path = HERE) -> list[str]:
+    """Installs a client, and returns what starts its program. `suite` is the folder with the programs."""
     if client in ("node", "websocket"):
-        return node_program(HERE / "node")
+        return node_program(suite / "node")
     if client in ("go", "rust"):
-        return [str(Tool(f"nats-{client}", sorted((HERE / client).glob("*.*")), lambda it: build(client, it)).ready() / "app")]
+        source = suite / client
+        return [str(Tool(f"{suite.name}-{client}", sorted(source.glob("*.*")), partial(build, source)).ready() / "app")]
     return [str(tool.program())] if client == "tool" else []
+
+
+def execute(words: list[str]) -> None:
+    """Runs a program to its end, and raises what it has printed if it fails."""
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=3 * PATIENCE_SECONDS,
+                          check=False)
+    if done.returncode:
+        raise RuntimeError(f"exit code {done.returncode}: {' '.join(done.stderr.split()):.400}")
 
 
 def run(client: str, name: str, scene: Scene) -> Awaitable[None] | None:
@@ -52,8 +62,5 @@ def run(client: str, name: str, scene: Scene) -> Awaitable[None] | None:
         return (python_app.SCENARIOS if client == "python" else tool.SCENARIOS)[name](scene)
     scheme, protocol = ("ws", "nats.websocket") if client == "websocket" else ("nats", "nats")
     urls = [f"{scheme}://127.0.0.1:{scene.port(protocol)}" for _ in range(3)]
-    done = subprocess.run([*command(client), name, scene.name, *urls], stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                          timeout=3 * PATIENCE_SECONDS, check=False)
-    if done.returncode:
-        raise RuntimeError(f"exit code {done.returncode}: {' '.join(done.stderr.split()):.400}")
+    execute([*command(client), name, scene.name, *urls])
     return None

@@ -19,12 +19,12 @@ from harness.lab import PATIENCE_SECONDS, expect, until
 program = cache(natsserver.tool)
 
 
-def start(scene: Scene, *arguments: str, node: int | None = None) -> subprocess.Popen[str]:
-    """Starts the tool without the user's contexts and variables."""
+def start(scene: Scene, *arguments: str, node: int | None = None, terminal: int | None = None) -> subprocess.Popen[str]:
+    """Starts the tool without the user's contexts and variables. It prints to a pipe, unless it gets a terminal."""
     home = scene.cleanup.enter_context(tempfile.TemporaryDirectory())
     command = [str(program()), f"--server=nats://127.0.0.1:{scene.port(node=node)}", f"--timeout={PATIENCE_SECONDS}s"]
-    process = subprocess.Popen([*command, *arguments], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                               env={"HOME": home, "PATH": os.defpath}, text=True, start_new_session=True)
+    process = subprocess.Popen([*command, *arguments], stdin=terminal or subprocess.DEVNULL, stdout=terminal or subprocess.PIPE,
+                               stderr=subprocess.STDOUT, env={"HOME": home, "PATH": os.defpath}, text=True, start_new_session=True)
     scene.cleanup.enter_context(process)
     scene.cleanup.callback(brokers.kill_group, process)
     # Ends a read that waits for a line in vain.
