@@ -127,6 +127,12 @@ pub struct LogConfig {
 const CLOSE_INDEX_BYTES: u32 = if cfg!(test) { 0 } else { 2 << 20 };
 
 impl LogConfig {
+    /// The size of the largest batch that an append accepts.
+    #[must_use]
+    pub fn batch_bytes_max(&self) -> usize {
+        self.max_message_bytes.min(self.segment_bytes) as usize
+    }
+
     /// The limits of retention on the local disk: the age in milliseconds and the size in bytes.
     /// `None` means no limit, as for a topic whose cleanup policy lacks `delete`.
     #[must_use]

@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use broker::{TopicId, TopicImage};
+use broker::{TopicId, TopicImage, TopicRef};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, sequence};
@@ -334,8 +334,7 @@ impl PartitionWriter {
 
         let mut state = self.state.lock();
         match outcome {
-            // One message or the merged size may have caused the rejection, so each message is sent
-            // again alone.
+            // One message may have caused the rejection, so each is sent again alone.
             Err(error) if appends.len() > 1 && is_content_rejection(&error) => {
                 for append in appends.into_iter().rev() {
                     state.queue.push_front(PendingAppend {
@@ -367,8 +366,12 @@ impl PartitionWriter {
     /// have stopped waiting.
     ///
     /// Takes only one while the partition is unavailable, so that each message's retries end with
-    /// its own caller.
+    /// its own caller. The batch fits the topic, because its messages cannot be sent again alone if
+    /// a retry is rejected.
     fn dequeue_mergeable(self: &Arc<Self>) -> Vec<PendingAppend> {
+        let topic = self.router.local.replicas.topic(TopicRef::Id(self.topic));
+        let bytes_max = topic.map_or(0, |topic| topic.config().log.batch_bytes_max());
+
         let mut state = self.state.lock();
         let len_max = if self.is_unavailable.load(Relaxed) {
             1
@@ -376,10 +379,12 @@ impl PartitionWriter {
             MERGED_MESSAGES_MAX
         };
         let can_merge = |appends: &[PendingAppend], next: &PendingAppend| {
-            appends.len() < len_max
-                && appends
-                    .first()
-                    .is_none_or(|first| first.can_share_batch_with(next))
+            appends.first().is_none_or(|first| {
+                let bytes: usize = appends.iter().map(|append| append.batch.len()).sum();
+                appends.len() < len_max
+                    && bytes + next.batch.len() <= bytes_max
+                    && first.can_share_batch_with(next)
+            })
         };
 
         let mut appends = Vec::<PendingAppend>::new();

@@ -2,40 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+mod common;
 
 use broker::access::{AuthMethod, Login, PolicyChange, RETRY_PREFIX};
-use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, CreateTopic, Endpoint, SecurityProtocol, SubmitMode};
+use broker::{CreateTopic, SubmitMode};
 use env::sim::Sim;
-use walser_gateway::{Agent, Gateway, Kind};
+use walser_gateway::Kind;
 
-async fn start(sim: &Sim) -> Agent {
-    let mut settings = Settings::new();
-    settings.set_flag("log.dirs=/data").unwrap();
-    let config = BrokerConfig::from_settings(settings).unwrap();
-    let name = "PLAINTEXT".to_owned();
-    let host = "127.0.0.1".to_owned();
-    let endpoint = Endpoint {
-        name,
-        host,
-        port: 1,
-        security: SecurityProtocol::Plaintext,
-    };
-    let starting = Broker::prepare_start(sim.env(), config, vec![endpoint])
-        .await
-        .unwrap();
-    let broker = starting.finish().await.unwrap();
-
-    // A change of users asks no Kafka front end.
-    let pipes = client::Pipes(Arc::new(|| {
-        env::net::Stream::Simulated(tokio::io::duplex(1).0)
-    }));
-    let gateway = Gateway::start(broker, pipes);
-    let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
-    Agent::new(gateway, caller, "test".into())
-}
+use crate::common::start;
 
 #[tokio::test]
 async fn a_deletion_removes_a_credential_that_the_node_has_not_seen_yet() {

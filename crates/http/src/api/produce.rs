@@ -381,7 +381,7 @@ async fn append_batches(
     records: &[RecordInput],
     assignment: &PartitionAssignment,
 ) -> Result<Vec<Result<RecordMetadata>>> {
-    let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
+    let bytes_max = config.log.batch_bytes_max();
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
     let now = call.gateway().env().clock.latest_ms();
     let mut by_partition = Vec::new();

@@ -161,11 +161,9 @@ impl QueueGroup {
         if let Some((topic, attempt)) = target {
             let name = &topic.name;
             let source = queue.partition.clone();
-            let config = topic.config();
-            let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
+            let bytes_max = topic.config().log.batch_bytes_max();
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
-            let bytes_max = usize::try_from(bytes_max)?;
 
             // Without a copy, a dead letter only refers to its record.
             let includes_copies =

@@ -716,9 +716,7 @@ impl QueueManager {
             .topic(broker::TopicRef::Id(topic.id));
         local_topic
             .map(|topic| topic.config())
-            .map_or(PACKED_BYTES_MAX, |config| {
-                config.log.max_message_bytes.min(config.log.segment_bytes) as usize
-            })
+            .map_or(PACKED_BYTES_MAX, |config| config.log.batch_bytes_max())
     }
 
     /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That

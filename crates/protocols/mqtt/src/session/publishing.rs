@@ -345,9 +345,9 @@ impl Batches<'_> {
             .ok()
             .map(|topic| topic.config());
         // If the topic is gone, the limit is 0, so the batch takes only one message.
-        let bytes_max = config.as_ref().map_or(0, |config| {
-            config.log.max_message_bytes.min(config.log.segment_bytes) as usize
-        });
+        let bytes_max = config
+            .as_ref()
+            .map_or(0, |config| config.log.batch_bytes_max());
         let demands_schema = config.is_some_and(|config| config.requires_value_schema);
         self.open.push(OpenBatch {
             partition,

@@ -167,13 +167,7 @@ impl RocketAgent {
                 .await
                 .map_err(unavailable)
         });
-        let config = Box::pin(topic).await?.config();
-        let bytes_max = config
-            .log
-            .max_message_bytes
-            .min(config.log.segment_bytes)
-            .try_into()
-            .unwrap_or(usize::MAX);
+        let bytes_max = Box::pin(topic).await?.config().log.batch_bytes_max();
 
         let dead_range = DeadRange {
             offsets: Offset(*offset)..Offset(offset.saturating_add(1)),

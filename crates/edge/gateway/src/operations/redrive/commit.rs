@@ -212,11 +212,10 @@ impl RedriveCommit<'_> {
 impl Target {
     async fn new(agent: &Agent, topic: Arc<TopicImage>, partition: i32) -> Result<Target> {
         let config = agent.gateway.wait_for_config(topic.id).await?;
-        let topic_bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
         Ok(Target {
             topic,
             partition,
-            batch_bytes_max: PACKED_BYTES_MAX.min(topic_bytes_max.try_into().unwrap_or(usize::MAX)),
+            batch_bytes_max: PACKED_BYTES_MAX.min(config.log.batch_bytes_max()),
             batches: Vec::new(),
         })
     }
