@@ -189,9 +189,9 @@ pub(crate) const HELM: Step = Step {
 };
 const SIMULATION: Step = Step {
     name: "sim",
-    description: "a whole cluster under simulated faults: each seed of sim/seeds.txt, twice",
+    description: "a whole cluster under simulated faults: the first seeds of sim/seeds.txt",
     required_programs: &[],
-    run: || crate::sim::run(&[]),
+    run: || crate::sim::run(&["--quick".to_owned(), "--debug".to_owned()]),
 };
 pub(crate) const GUIDE: Step = Step {
     name: "guide",

@@ -1,7 +1,7 @@
 //! The jobs of `cargo xtask ci` that run in parallel, each in a process of its own.
 //!
 //! Their lines mix while they run. So the end of the output repeats the last lines of each job that
-//! has failed.
+//! has failed, and then only those that name a failure.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 const REPEATED_LINES: usize = 80;
+const FAILURE_LINES: usize = 8;
 /// How long to wait for the last lines. A process that a check has left behind can keep the pipe
 /// open.
 const PIPE_WAIT: Duration = Duration::from_secs(2);
@@ -78,8 +79,19 @@ impl CiJob {
             last_lines.iter().for_each(|line| println!("{line}"));
         }
 
+        for (_, last_lines) in &failed {
+            let failures = last_lines.iter().skip_while(|line| !names_failure(line));
+            failures
+                .take(FAILURE_LINES)
+                .for_each(|line| println!("{line}"));
+        }
+
         let flags = Vec::from_iter(failed.iter().map(|(flag, _)| *flag));
         ensure!(flags.is_empty(), "failed: {}", flags.join(", "));
         Ok(())
     }
+}
+
+fn names_failure(line: &str) -> bool {
+    line.contains('✗') || line.contains("FAILED")
 }

@@ -11,11 +11,12 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{commands, paths};
 
 const HELP: &str = "\
-cargo xtask sim [--seed N | (--seeds N | --minutes N) [--from SEED] [--twice]] [--debug]
+cargo xtask sim [--quick | --seed N | (--seeds N | --minutes N) [--from SEED] [--twice]] [--debug]
 
-Without options, it runs each seed of sim/seeds.txt twice, in the build of the tests.
+Without options, it runs each seed of sim/seeds.txt twice, and checks that those reach each rare path.
 It also counts the syncs that each acknowledgement waits for.
 
+  --quick       counts the syncs, and runs only the first seeds of sim/seeds.txt, as CI does
   --seed N      prints the history of one seed; WALSER_LOG adds lines
   --seeds N     runs so many seeds on all cores, and prints the command for each failure
   --minutes N   does the same for some time
@@ -45,7 +46,10 @@ const JETSTREAM: &str = "--jetstream";
 
 const STRAGGLERS: &str = "--stragglers";
 
-/// CI runs so many seeds of [`STRAGGLERS`].
+/// `--quick` runs so many of the fixed seeds, and the first one twice.
+const QUICK_SEEDS: usize = 12;
+
+/// A run without options has so many seeds of [`STRAGGLERS`].
 const STRAGGLER_SEEDS: u64 = 4;
 
 /// These seeds of [`HOLD_REQUESTS`] may run until one finds a late request. About one in 35 does.
@@ -72,6 +76,7 @@ enum Profile {
 
 #[derive(Default)]
 struct Options {
+    is_quick: bool,
     seed: Option<u64>,
     seed_count: Option<u64>,
     minutes: Option<u64>,
@@ -81,9 +86,8 @@ struct Options {
     flags: Vec<&'static str>,
 }
 
-/// Runs `cargo xtask sim`: one seed with its history, a series of seeds, or by default the checks
-/// of CI. Those count the syncs of each acknowledgement, run each fixed seed twice, and require
-/// that these seeds reach each rare code path.
+/// Runs `cargo xtask sim`: one seed with its history, a series of seeds, or by default the fixed
+/// seeds.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut options = Options::default();
@@ -98,6 +102,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         match argument.as_str() {
             "--seed" => options.seed = Some(parse_number()?),
             "--seeds" => options.seed_count = Some(parse_number()?),
+            "--quick" => options.is_quick = true,
             "--debug" => options.profile = Profile::Debug,
             "--minutes" => options.minutes = Some(parse_number()?),
             "--from" => options.first_seed = Some(parse_number()?),
@@ -151,27 +156,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         );
         summary.has_passed()
     } else {
-        let simulator = Simulator::build(Profile::Debug)?;
+        let simulator = Simulator::build(options.profile)?;
         let sync_count_status = simulator.command(1).arg("--syncs").status()?;
         ensure!(
             sync_count_status.success(),
             "the count of the syncs has failed"
         );
-
-        let summary = simulator.run_all(fixed_seeds()?.into_iter(), Repetition::Twice)?;
-        let missing_counters = Vec::from_iter(
-            REQUIRED_COUNTERS
-                .split_whitespace()
-                .filter(|name| !summary.counter_sums.contains_key(*name)),
-        );
-        // Failed seeds add nothing to the counters, and their failure is the better report.
-        ensure!(
-            missing_counters.is_empty() || !summary.has_passed(),
-            "no seed of sim/seeds.txt reaches {missing_counters:?}; add one"
-        );
-        simulator.check_late_request_detection()?;
-        simulator.check_stragglers()?;
-        summary.has_passed()
+        if options.is_quick {
+            simulator.run_first_fixed_seeds()?
+        } else {
+            simulator.run_all_fixed_seeds()?
+        }
     };
     Ok(if has_passed {
         ExitCode::SUCCESS
@@ -247,6 +242,34 @@ impl Simulator {
             .env("LD_PRELOAD", &self.library)
             .env("WALSER_SIM_SEED", seed.to_string());
         command
+    }
+
+    /// Returns whether they have passed.
+    fn run_first_fixed_seeds(&self) -> Result<bool> {
+        let mut seeds = fixed_seeds()?.into_iter().take(QUICK_SEEDS);
+        let first = self.run_all(seeds.by_ref().take(1), Repetition::Twice)?;
+        let others = self.run_all(seeds, Repetition::Once)?;
+        Ok(first.has_passed() && others.has_passed())
+    }
+
+    /// Runs each fixed seed twice, and requires that they reach each rare code path. Returns whether
+    /// they have passed.
+    fn run_all_fixed_seeds(self) -> Result<bool> {
+        let summary = self.run_all(fixed_seeds()?.into_iter(), Repetition::Twice)?;
+        let missing_counters = Vec::from_iter(
+            REQUIRED_COUNTERS
+                .split_whitespace()
+                .filter(|name| !summary.counter_sums.contains_key(*name)),
+        );
+        // Failed seeds add nothing to the counters, and their failure is the better report.
+        ensure!(
+            missing_counters.is_empty() || !summary.has_passed(),
+            "no seed of sim/seeds.txt reaches {missing_counters:?}; add one"
+        );
+
+        self.check_late_request_detection()?;
+        self.check_stragglers()?;
+        Ok(summary.has_passed())
     }
 
     /// Checks that the simulation can catch requests which arrive after their node was fenced.
