@@ -2,9 +2,11 @@
 //! A configuration survives its storage, and a replay accepts every checkpoint.
 #![no_main]
 
+use std::sync::Arc;
+
 use streams::{
-    Audience, Caller, Change, Endpoint, GetRequest, Now, Publication, Readiness, Replay,
-    RequestContext, Stream, StreamConfig,
+    Audience, Caller, Change, Creator, Endpoint, GetRequest, Now, Publication, Readiness, Replay,
+    RequestContext, Resources, Stream, StreamConfig,
 };
 use subjects::Message;
 use walser_fuzz::{part, put_part};
@@ -27,9 +29,27 @@ impl Audience for Clients {
     fn may_receive(&self, _: &str, _: &str, _: &str) -> bool {
         true
     }
+
+    fn may_send(&self, _: &Creator, _: &str) -> bool {
+        true
+    }
+}
+
+impl Resources for Clients {
+    fn prefetch(&mut self, _: &Arc<str>, _: u64) -> bool {
+        true
+    }
+
+    fn lacks_memory(&self) -> bool {
+        false
+    }
 }
 
 impl Caller for Clients {
+    fn as_creator(&self) -> Creator {
+        Creator::default()
+    }
+
     fn may_read(&self, _: &str) -> bool {
         true
     }
@@ -50,7 +70,7 @@ fn check(mut data: &[u8]) {
         wall_ms: 1_700_000_000_000,
     };
     let config = StreamConfig::parse("S", CONFIG.as_bytes()).expect("a valid configuration");
-    let mut stream = Replay::new(config, &[], now)
+    let mut stream = Replay::new(config, Vec::new(), now)
         .expect("no checkpoint")
         .finish(1);
     let mut log_end = 1;
@@ -72,10 +92,10 @@ fn check(mut data: &[u8]) {
             }
         }
 
-        now.ms += 400;
-        now.wall_ms += 400;
+        now.ms += 4_000;
+        now.wall_ms += 4_000;
         stream.advance(1..log_end, now);
-        stream.serve(&Clients, now);
+        stream.serve(&Clients, &mut Clients, now);
     }
 
     let changes = stream.checkpoint(0, now).changes.into_iter();
@@ -83,8 +103,9 @@ fn check(mut data: &[u8]) {
         Change::Put(key, value) => Some((key, value)),
         Change::Delete(_) => None,
     }));
-    let replay = Replay::new(stream.config().clone(), &entries, now).expect("its own checkpoint");
-    replay.finish(log_end).serve(&Clients, now);
+    let mut replay = Replay::new(stream.config().clone(), entries, now).expect("its own checkpoint");
+    while replay.add_next_summary().is_continue() {}
+    replay.finish(log_end).serve(&Clients, &mut Clients, now);
 }
 
 fn handle(stream: &mut Stream, endpoint: Endpoint<'_>, body: &[u8], now: Now) {
@@ -108,6 +129,7 @@ fn handle(stream: &mut Stream, endpoint: Endpoint<'_>, body: &[u8], now: Now) {
                 caller: &Clients,
                 audience: &Clients,
                 random_name: "R",
+lacks_memory: false,
                 now,
             };
             _ = stream.execute(&operation, body, context);

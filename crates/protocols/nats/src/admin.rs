@@ -1,5 +1,7 @@
 //! What operators see of services and do to them.
 
+#[cfg(feature = "http")]
+mod buckets;
 pub mod instances;
 pub mod request;
 #[cfg(feature = "http")]

@@ -79,10 +79,15 @@ pub(crate) const INSTANCES_WAIT: Duration = Duration::from_millis(300);
 /// How long a request of JetStream's API waits for the leader of its stream.
 /// nats-server: does not answer without a leader.
 pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a list of JetStream's streams waits for their leaders. Clients give up after 5 seconds.
+/// nats-server: 4 seconds.
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a request asks the leader of its stream again.
 pub(crate) const API_RETRY_PAUSE: Duration = Duration::from_millis(10); // internal
 /// The requests of JetStream's API that one connection can have in flight. Beyond it, the connection is not read.
 pub(crate) const API_REQUESTS_MAX: usize = 1_024; // internal
+/// The decoded batches that the streams of a node keep for gets.
+pub(crate) const GET_CACHE_BYTES_MAX: usize = 32 << 20; // internal
 /// The pulls and acknowledgements that wait while a stream is loaded.
 pub(crate) const DEFERRED_REQUESTS_MAX: usize = 10_000; // internal
 /// Time until the deliveries and the unconfirmed acknowledgements of a JetStream consumer are stored. A failover repeats the later ones.

@@ -53,30 +53,37 @@ pub(crate) enum DropReason {
     NotStored,
     /// Retention deleted a range of the log before a subscriber had read it. This counts ranges.
     DeletedByRetention,
+    /// A limit of a stream removed a message before a durable consumer had settled it.
+    StreamLimit,
 }
 
 impl DropReason {
     /// All reasons, with their labels.
-    const ALL: [(DropReason, &str); 5] = [
+    const ALL: [(DropReason, &str); 6] = [
         (DropReason::Denied, "denied"),
         (DropReason::Overloaded, "overloaded"),
         (DropReason::NoLeader, "no_leader"),
         (DropReason::NotStored, "not_stored"),
         (DropReason::DeletedByRetention, "overtaken"),
+        (DropReason::StreamLimit, "stream_limit"),
     ];
 
     /// Counts one dropped message.
     pub(crate) fn record(self) {
+        self.record_in(None, 1);
+    }
+
+    /// Counts dropped messages of a topic.
+    pub(crate) fn record_in(self, topic: Option<&str>, count: u64) {
         // The authorizer records its own denials.
         if self != DropReason::Denied {
-            drops::record(
-                "nats",
-                DropReason::ALL[self as usize].1,
-                1,
-                DropDetails::default(),
-            );
+            let details = DropDetails {
+                topic,
+                ..DropDetails::default()
+            };
+            drops::record("nats", DropReason::ALL[self as usize].1, count, details);
         }
-        DROPPED[self as usize].fetch_add(1, Relaxed);
+        DROPPED[self as usize].fetch_add(count, Relaxed);
     }
 
     fn total(self) -> u64 {
@@ -92,7 +99,7 @@ pub static METRICS: &[Metric] = &[
     counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.add_unlabeled(DELIVERED.load(Relaxed))),
     counter("walser_nats_slow_consumers", "Subscribers that were cut off because they read too slowly.",
         |_, out| out.add_unlabeled(SLOW_CONSUMERS.load(Relaxed))),
-    counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped)
+    counter("walser_nats_dropped", "Messages on subjects that were refused, found no room on their way, or were removed before their delivery.", dropped)
         .panel("NATS drops", "reason"),
     gauge("walser_jetstream_streams", "Streams of JetStream that this node leads.", |_, out| out.add_unlabeled(stream_totals().streams)),
     gauge("walser_jetstream_consumers", "The consumers of those streams.", |_, out| out.add_unlabeled(stream_totals().consumers)),

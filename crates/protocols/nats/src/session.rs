@@ -511,11 +511,8 @@ fn authorize_publish(
         return Err(audit_denial(agent, Action::Write, subject));
     }
 
-    if let Some(stream) = table.streams.find(subject)
-        && purges_stream(message)
-        && !agent.is_allowed(Action::Delete, Resource::topic(&stream.name))
-    {
-        return Err(audit_denial(agent, Action::Delete, subject));
+    if let Some(stream) = table.streams.find(subject) {
+        authorize_stream_headers(agent, client, &stream.name, message)?;
     }
 
     let may_name_callback =
@@ -535,14 +532,35 @@ fn authorize_publish(
     Err(OperationError::DeniedReply)
 }
 
-/// Whether a message would remove all others of its stream.
-fn purges_stream(message: &Message<'_>) -> bool {
+/// Checks the headers with which a message reaches beyond its own subject of a stream.
+fn authorize_stream_headers(
+    agent: &NatsAgent,
+    client: &ClientState,
+    stream: &str,
+    message: &Message<'_>,
+) -> std::result::Result<(), OperationError> {
     let publication = Publication {
         subject: message.subject,
         headers: message.headers,
         payload_len: message.payload.len(),
     };
-    publication.purges_stream()
+    if publication.purges_stream() && !agent.is_allowed(Action::Delete, Resource::topic(stream)) {
+        return Err(audit_denial(agent, Action::Delete, message.subject));
+    }
+
+    // The answer tells the last sequence of that filter.
+    let Identity { principal, address } = &*client.identity;
+    let guard = agent.gateway().guard();
+    let may_use = |filter| {
+        let permits = |action| {
+            guard.permits_whole_nats_filter((principal, *address), action, (filter, stream))
+        };
+        permits(Action::Read) || permits(Action::Write)
+    };
+    if !publication.condition_filter().is_none_or(may_use) {
+        return Err(audit_denial(agent, Action::Read, message.subject));
+    }
+    Ok(())
 }
 
 /// Whether a connection may publish to a subject.

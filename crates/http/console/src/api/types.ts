@@ -32,6 +32,7 @@ export type AmqpQueues = Schemas["AmqpQueues"];
 export type LiveActors = Schemas["LiveActorList"];
 export type Service = Schemas["DeclaredService"];
 export type ServiceInstances = Schemas["ServiceInstanceList"];
+export type BucketKey = Schemas["BucketKey"];
 export type Services = Schemas["DeclaredServiceList"];
 export type Mirror = Schemas["Mirror"];
 export type MirrorPartition = Schemas["MirrorPartition"];

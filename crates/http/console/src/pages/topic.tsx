@@ -15,6 +15,7 @@ import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field } from "../ui/form";
 import { type Column, List } from "../ui/table";
 import { Waiting } from "../ui/waiting";
+import { BucketKeys } from "./bucket-keys";
 import { GroupList } from "./groups";
 import { Settings } from "./settings";
 import { TopicBadges } from "./topics";
@@ -68,6 +69,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
               current={tab}
               of={{
                 Records: <Browser topic={name} offsets={data.records} sent={sent} onSent={onSent} />,
+                ...(name.startsWith("KV_") && { Keys: <BucketKeys bucket={name.slice(3)} /> }),
                 Partitions: <Partitions topic={data} />,
                 Groups: <GroupList topic={name} />,
                 Settings: <Settings of={route} source="topic" />,

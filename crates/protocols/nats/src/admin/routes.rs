@@ -32,7 +32,7 @@ use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Keyed, Mode, Per};
 
 use super::instances::Instance;
-use super::{LiveActor, Service, StoredData};
+use super::{LiveActor, Service, StoredData, buckets};
 use crate::session::connectionless::Reply;
 
 /// The routes.
@@ -47,6 +47,7 @@ pub fn routes() -> Vec<Route> {
         route("DELETE services/{pattern}", Cluster(Alter), delete, "Deletes the declaration of a service"),
         route("GET services/{pattern}/actors", Cluster(Describe), actors, "Lists the busiest live actors"),
         route("GET service-instances", Cluster(Describe), instances, "Lists the service instances that respond to the NATS services API"),
+        route("GET buckets/{bucket}/keys", Authenticated, buckets::keys, "Lists the keys of a key-value bucket, if the caller may read its topic"),
         route("POST call/{subject}", Authenticated, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if the outcome is unknown").calls_service(),
         route("GET subscribe/{filter}", Authenticated, subscribe, "Streams messages as Server-Sent Events, if the caller may read the filter").produces(EVENT_STREAM_TYPE),
     ]

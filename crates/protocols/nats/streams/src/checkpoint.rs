@@ -9,10 +9,16 @@ use std::ops::Range;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::creator::Creator;
+use crate::index::PAGE_LEN;
+use crate::publication::Lifetime;
 use crate::sequence::Sequence;
 
 /// The version of the values below.
 const FORMAT_VERSION: u8 = 1;
+
+/// More runs take more bytes than a bitmap.
+const RUNS_MAX: usize = 42;
 
 /// How soon a stream needs a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +30,7 @@ pub enum Urgency {
     Space,
     /// A failover would repeat deliveries until then.
     Progress,
-    /// A client waits for it.
+    /// A client waits for it, or summaries are due.
     Awaited,
 }
 
@@ -52,6 +58,17 @@ pub enum Change {
     Delete(Vec<u8>),
 }
 
+impl Change {
+    /// The bytes of its key and its value.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        match self {
+            Change::Put(key, value) => key.len() + value.len(),
+            Change::Delete(prefix) => prefix.len(),
+        }
+    }
+}
+
 /// The key of a value. Its postcard encoding is no prefix of another key's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Key<'a> {
@@ -59,10 +76,12 @@ pub(crate) enum Key<'a> {
     Header,
     /// The stream's configuration as JSON.
     Config,
-    /// The runs of messages in a page of the index, as a [`StoredPage`].
+    /// The messages in a page of the index, as a [`StoredPage`].
     Page(u64),
     /// A part of the consumer with this name.
     Consumer(&'a str, ConsumerPart),
+    /// The [`SummaryRow`]s of a page of the index, compressed.
+    Summary(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +94,7 @@ pub(crate) enum ConsumerPart {
     Deliveries(u64),
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Header {
     /// The leader epoch of the checkpoint. It shows whether the log has lost messages since.
     pub leader_epoch: i32,
@@ -83,16 +102,75 @@ pub(crate) struct Header {
     pub last_time_ms: i64,
     /// The messages in all pages. It shows whether a page is lost.
     pub message_count: u64,
+    /// The id of the message `last_sequence`.
+    pub last_id: Option<Box<str>>,
+    /// The summaries have all messages below this sequence.
+    pub summary_end: Sequence,
+    /// The size of the messages that were removed from the middle of the log, and not freed.
+    pub unfreed_bytes: u64,
 }
 
-/// The first slot and the length of each run.
-pub(crate) type StoredPage = Vec<(u16, u16)>;
+/// All that a replay would learn from the record of a message, once its id no longer counts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SummaryRow<'a> {
+    /// The distances from the row before it, or else from 0.
+    pub sequence_delta: u64,
+    pub time_delta_ms: i64,
+    pub size: u32,
+    pub has_headers: bool,
+    pub is_delete_marker: bool,
+    pub lifetime: Option<Lifetime>,
+    pub subject: &'a str,
+}
+
+/// The first slot and the length of each run of messages in a page.
+pub(crate) type Runs = Vec<(u16, u16)>;
+
+/// The messages of a page, in the shorter form.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum StoredPage {
+    Runs(Runs),
+    /// A bit for each slot, the lowest bit first.
+    Bitmap(Vec<u8>),
+}
+
+impl StoredPage {
+    pub fn new(runs: Runs) -> StoredPage {
+        if runs.len() <= RUNS_MAX {
+            return StoredPage::Runs(runs);
+        }
+        let mut bitmap = vec![0; PAGE_LEN as usize / 8];
+        for slot in runs.into_iter().flat_map(|(first, len)| first..first + len) {
+            bitmap[usize::from(slot / 8)] |= 1 << (slot % 8);
+        }
+        StoredPage::Bitmap(bitmap)
+    }
+
+    pub fn into_runs(self) -> Runs {
+        let bitmap = match self {
+            StoredPage::Runs(runs) => return runs,
+            StoredPage::Bitmap(bitmap) => bitmap,
+        };
+        let bits = bitmap
+            .iter()
+            .flat_map(|byte| (0..8).map(move |bit| (byte >> bit) & 1 == 1));
+        let mut runs = Runs::new();
+        for (slot, _) in (0..PAGE_LEN as u16).zip(bits).filter(|(_, is_set)| *is_set) {
+            match runs.last_mut() {
+                Some((first, len)) if *first + *len == slot => *len += 1,
+                _ => runs.push((slot, 1)),
+            }
+        }
+        runs
+    }
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StoredDefinition {
     /// JSON.
     pub config: String,
     pub created_ms: i64,
+    pub creator: Creator,
 }
 
 /// A message's sequence in its stream and in its consumer.
@@ -161,4 +239,9 @@ pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
         }
         _ => Err("a newer release has written its checkpoint".to_owned()),
     }
+}
+
+/// Encodes the rows of a summary. Neighbours have similar subjects, so they compress well.
+pub(crate) fn compress_summary(rows: &[SummaryRow<'_>]) -> Vec<u8> {
+    lz4_flex::block::compress_prepend_size(&encode(&rows, Vec::new()))
 }

@@ -15,4 +15,4 @@ mod unacked;
 
 pub(crate) use self::acknowledging::Acknowledgement;
 pub(crate) use self::round::{Round, Served};
-pub(crate) use self::state::Consumer;
+pub(crate) use self::state::{Consumer, Definition};

@@ -32,6 +32,8 @@ struct Slot {
     consumer: Box<Consumer>,
     timer_ms: Option<i64>,
     last_visit: u64,
+    /// Its part of `Schedule::memory_bytes`.
+    counted_bytes: usize,
     is_queued: bool,
     is_noted: bool,
 }
@@ -42,6 +44,8 @@ struct Schedule {
     queue: VecDeque<Arc<str>>,
     /// The consumers for the next checkpoint. It may name deleted ones.
     changed: Vec<Arc<str>>,
+    /// About the memory of all consumers.
+    memory_bytes: usize,
 }
 
 /// Whether a change gives a consumer something to do.
@@ -63,6 +67,10 @@ impl Turn {
 
 impl Schedule {
     fn note(&mut self, slot: &mut Slot, turn: Turn) {
+        self.memory_bytes -= slot.counted_bytes;
+        slot.counted_bytes = slot.consumer.memory_bytes();
+        self.memory_bytes += slot.counted_bytes;
+
         if turn == Turn::Needed && !slot.is_queued {
             slot.is_queued = true;
             self.queue.push_back(slot.consumer.name.clone());
@@ -77,6 +85,10 @@ impl Schedule {
 impl ConsumerTable {
     pub fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.schedule.memory_bytes
     }
 
     pub fn get(&self, name: &str) -> Option<&Consumer> {
@@ -106,6 +118,7 @@ impl ConsumerTable {
             consumer,
             timer_ms: None,
             last_visit: 0,
+            counted_bytes: 0,
             is_queued: false,
             is_noted: false,
         };
@@ -116,6 +129,7 @@ impl ConsumerTable {
     /// Takes a consumer out, so that its filters or its subject can change. Checkpoints keep it.
     pub fn take(&mut self, name: &str, outputs: &mut Vec<Output>) -> Option<Box<Consumer>> {
         let (name, slot) = self.slots.remove_entry(name)?;
+        self.schedule.memory_bytes -= slot.counted_bytes;
         self.timers.reschedule(&name, slot.timer_ms, None);
         for filter in slot.consumer.filters().iter() {
             self.by_filter.update(filter, |names| {
@@ -149,6 +163,14 @@ impl ConsumerTable {
         let (result, turn) = change(&mut slot.consumer);
         self.schedule.note(slot, turn);
         Some(result)
+    }
+
+    /// Whether the filters of any consumer select a subject.
+    pub fn has_match(&self, subject: &str) -> bool {
+        let mut has_match = false;
+        self.by_filter
+            .for_each_match(subject, &mut |_| has_match = true);
+        has_match
     }
 
     /// Calls `visit` with each consumer whose filters select a subject.

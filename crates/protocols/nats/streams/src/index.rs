@@ -217,6 +217,11 @@ impl MessageIndex {
             .map(|subject| &subject.sequences)
     }
 
+    /// The subjects from one on, in order.
+    pub fn subjects_from(&self, first: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.subjects.names_from(first)
+    }
+
     /// The subjects that some filters select, each once.
     pub fn subjects_matching<'a>(
         &'a self,

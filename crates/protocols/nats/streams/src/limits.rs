@@ -44,7 +44,21 @@ pub(crate) const LOOKAHEAD: usize = 1_024; // internal
 pub(crate) const FLOW_WINDOW_BYTES: usize = 4 << 20; // internal
 /// The pause of a consumer whose subscriber has too much to read.
 pub(crate) const LAGGING_PAUSE_MS: i64 = 2; // internal
-/// The pause of a push consumer whose subscribers may not read its next message.
+/// The pause of a consumer that lacks a permission or memory for its next message.
 pub(crate) const DENIED_PAUSE_MS: i64 = 1_000; // internal
 /// Removed messages in the middle of a log are freed once they take this much, and more than the others.
 pub(crate) const FREEING_BYTES_MIN: u64 = 64 << 20; // internal
+/// The unacknowledged messages that a consumer may have while the consumers of its node lack memory.
+/// nats-server: none found.
+pub const UNACKED_WITHOUT_MEMORY_MAX: usize = 1_000;
+/// The pull requests that may wait at a consumer while the consumers of its node lack memory.
+/// nats-server: none found.
+pub const WAITING_WITHOUT_MEMORY_MAX: usize = 4;
+/// What one checkpoint can change. A purge needs at most 200 bytes for each 1,024 sequences that it touches.
+/// nats-server: has no checkpoints.
+pub const CHECKPOINT_BYTES_MAX: usize = 44 << 20;
+/// A message gets into a summary after this time, and within twice as long.
+pub(crate) const SUMMARY_DELAY_MS: i64 = 10_000; // internal
+/// The summaries of one checkpoint.
+pub(crate) const SUMMARIES_MAX: usize = 16; // internal
+pub(crate) const SUMMARY_BYTES_MAX: usize = 256 << 10; // internal

@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 
+use crate::creator::Creator;
 use crate::sequence::Sequence;
 
 /// Something for the driver to do. Outputs keep their order.
@@ -72,6 +73,19 @@ pub trait Audience {
 
     /// Whether a subscriber of exactly `target` may read a stream's messages with this subject.
     fn may_receive(&self, target: &str, stream: &str, subject: &str) -> bool;
+
+    /// Whether the creator of a push consumer may still write its subject.
+    fn may_send(&self, creator: &Creator, target: &str) -> bool;
+}
+
+/// What deliveries need of the leader's node.
+pub trait Resources {
+    /// Whether a message can be read without waiting for tiered storage. Otherwise the node fetches
+    /// it, and wakes the consumer later.
+    fn prefetch(&mut self, consumer: &Arc<str>, sequence: Sequence) -> bool;
+
+    /// Whether the consumers of the node have used up their memory.
+    fn lacks_memory(&self) -> bool;
 }
 
 /// Builds a header block with a status, such as `404 No Messages`.

@@ -1,5 +1,6 @@
 //! A message on its way into a stream, and the headers with which it asks for something.
 
+use serde::{Deserialize, Serialize};
 use subjects::headers;
 
 use crate::errors::{ApiError, BAD_REQUEST, INVALID_TTL, ROLLUP_FAILED};
@@ -30,7 +31,7 @@ pub(crate) enum Rollup {
 }
 
 /// How long a message stays, whatever the stream's `max_age` allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Lifetime {
     Ms(i64),
     /// Not even `max_age` removes it.
@@ -56,6 +57,12 @@ impl<'a> Publication<'a> {
     #[must_use]
     pub fn purges_stream(&self) -> bool {
         matches!(self.rollup(), Ok(Some(Rollup::All)))
+    }
+
+    /// The filter whose last sequence it expects, if that is not its own subject.
+    #[must_use]
+    pub fn condition_filter(&self) -> Option<&'a str> {
+        self.header("Nats-Expected-Last-Subject-Sequence-Subject")
     }
 
     pub(crate) fn rollup(&self) -> Result<Option<Rollup>, ApiError> {

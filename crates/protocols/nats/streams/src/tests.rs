@@ -9,3 +9,5 @@ mod failovers;
 mod harness;
 mod messages;
 mod models;
+mod resources;
+mod summaries;

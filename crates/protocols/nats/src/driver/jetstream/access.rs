@@ -1,7 +1,8 @@
 //! What a stream asks of its node: the permissions of a user, and the subscribers of the cluster.
 
 use broker::access::{Action, Resource};
-use streams::{Audience, Caller, Readiness};
+use broker::activity::drops::{self, DropDetails};
+use streams::{Audience, Caller, Creator, Readiness};
 
 use crate::driver::reserved::is_reserved;
 use crate::driver::router::SubjectRouter;
@@ -17,6 +18,13 @@ pub(super) struct StreamUser<'a> {
 }
 
 impl Caller for StreamUser<'_> {
+    fn as_creator(&self) -> Creator {
+        Creator {
+            principal: self.identity.principal.clone(),
+            address: self.identity.address,
+        }
+    }
+
     fn may_read(&self, filter: &str) -> bool {
         let Identity { principal, address } = self.identity;
         self.router.auth().permits_whole_nats_filter(
@@ -83,7 +91,26 @@ impl Audience for SubjectRouter {
         let mut subscribers = selection
             .ungrouped()
             .chain(selection.members(None, None, 0));
-        subscribers.any(|subscriber| self.may_read(subscriber.identity(), subject, stream))
+        let may_receive =
+            subscribers.any(|subscriber| self.may_read(subscriber.identity(), subject, stream));
+        if !may_receive {
+            let details = DropDetails {
+                topic: Some(stream),
+                partition_offset: None,
+                detail: "a push consumer waits, because its subscribers may not read its next message",
+            };
+            drops::record("nats", "denied", 1, details);
+        }
+        may_receive
+    }
+
+    /// An inbox needs no ACL, and the subscriber of a durable consumer may be another user.
+    fn may_send(&self, creator: &Creator, target: &str) -> bool {
+        let user = (&*creator.principal, creator.address);
+        subjects::inbox_of(target).is_some()
+            || self
+                .auth()
+                .permits_nats_subject(user, Action::Write, (target, ""))
     }
 }
 

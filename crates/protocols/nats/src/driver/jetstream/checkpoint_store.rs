@@ -4,6 +4,7 @@
 //! [`Fence`], which keeps an earlier leader from writing once a later one has loaded the stream.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use streams::Change;
 
 /// How long a checkpoint waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// What one request of a load gets.
+const LOAD_BYTES: usize = 512 << 10;
 
 pub(super) type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -39,6 +42,8 @@ pub(super) struct AccessCheckpoints {
     pub shard: i32,
     pub fence: Fence,
     pub changes: Vec<Change>,
+    /// A load gets some of the keys after this one, and none at the end.
+    pub after: Vec<u8>,
 }
 
 // The response is `None` if the sender is fenced.
@@ -81,6 +86,7 @@ impl CheckpointStore {
             topic,
             fence,
             changes,
+            after,
             ..
         } = request;
         let id = topic.0.as_bytes().as_slice();
@@ -119,21 +125,19 @@ impl CheckpointStore {
         if !is_load {
             return Some(Vec::new());
         }
-        let after_fence = self.with_prefix(id).skip(1);
-        Some(
-            after_fence
-                .map(|(key, value)| (key[id.len()..].to_vec(), value.clone()))
-                .collect(),
-        )
-    }
-
-    fn with_prefix<'a>(
-        &'a self,
-        prefix: &'a [u8],
-    ) -> impl Iterator<Item = (&'a Vec<u8>, &'a Vec<u8>)> {
-        self.entries
-            .range(prefix.to_vec()..)
-            .take_while(move |(key, _)| key.starts_with(prefix))
+        let later = self
+            .entries
+            .range((Bound::Excluded([id, &after].concat()), Bound::Unbounded));
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for (key, value) in later.map_while(|(key, value)| Some((key.strip_prefix(id)?, value))) {
+            entries.push((key.to_vec(), value.clone()));
+            bytes += key.len() + value.len();
+            if bytes >= LOAD_BYTES {
+                break;
+            }
+        }
+        Some(entries)
     }
 
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>, records: &mut Vec<CoordinatorRecord>) {
@@ -145,7 +149,8 @@ impl CheckpointStore {
     }
 
     fn delete(&mut self, prefix: &[u8], records: &mut Vec<CoordinatorRecord>) {
-        for key in Vec::from_iter(self.with_prefix(prefix).map(|(key, _)| key.clone())) {
+        let keys = self.entries.range(prefix.to_vec()..).map(|(key, _)| key);
+        for key in Vec::from_iter(keys.take_while(|key| key.starts_with(prefix)).cloned()) {
             self.entries.remove(&key);
             records.push(CoordinatorRecord { key, value: None });
         }

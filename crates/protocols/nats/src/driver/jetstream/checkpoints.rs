@@ -11,6 +11,7 @@ use broker::offsets::delete_records;
 use env::clock::{sleep, timeout};
 use gateway::limits::{NODE_TIMEOUT, RETRY_BACKOFF};
 use gateway::{Result, unavailable};
+use streams::limits::CHECKPOINT_BYTES_MAX;
 use streams::{Change, Sequence, Urgency};
 use tokio::sync::watch;
 
@@ -19,6 +20,9 @@ use super::hosted::{HostedStream, not_hosted};
 use super::offsets::offset_of;
 use crate::driver::router::SubjectRouter;
 use crate::limits::{PROGRESS_DELAY, RECLAIM_PERIOD, REMOVAL_DELAY};
+
+/// The id of the topic in a key, and the framing of a record.
+const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// What the stored checkpoints still need of the log.
 #[derive(Clone, Default)]
@@ -60,10 +64,17 @@ impl SubjectRouter {
                 client.replicas.auto_create(JETSTREAM_TOPIC),
             )
             .await?;
-        let request = self.checkpoint_request(hosted, load_id, 0, Vec::new())?;
-        self.access_checkpoints(&request)
-            .await?
-            .ok_or_else(not_hosted)
+        let mut request = self.checkpoint_request(hosted, load_id, 0, Vec::new())?;
+        let mut entries = Vec::new();
+        loop {
+            let part = self.access_checkpoints(&request).await?;
+            let part = part.ok_or_else(not_hosted)?;
+            let Some((last_key, _)) = part.last() else {
+                return Ok(entries);
+            };
+            request.after.clone_from(last_key);
+            entries.extend(part);
+        }
     }
 
     fn checkpoint_request(
@@ -88,6 +99,7 @@ impl SubjectRouter {
                 revision,
             },
             changes,
+            after: Vec::new(),
         })
     }
 
@@ -122,6 +134,13 @@ impl SubjectRouter {
     ) -> Result<()> {
         let checkpoint =
             hosted.update(|state, now| state.stream.checkpoint(hosted.epoch.0, now))?;
+        let sizes = checkpoint.changes.iter().map(Change::size);
+        let bytes: usize = sizes.map(|size| size + RECORD_OVERHEAD_BYTES).sum();
+        if bytes > CHECKPOINT_BYTES_MAX {
+            tracing::warn!(stream = %hosted.name(), bytes, "a checkpoint is too large, so the stream returns to the last one; purge it in parts");
+            return Err(not_hosted());
+        }
+
         let revision = checkpoint.revision;
         let request = self.checkpoint_request(hosted, load_id, revision, checkpoint.changes)?;
         loop {

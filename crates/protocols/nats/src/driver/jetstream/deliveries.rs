@@ -16,6 +16,7 @@ use subjects::headers::HeaderBlockBuilder;
 
 use super::hosted::HostedStream;
 use super::offsets::offset_of;
+use super::prefetch::Prefetcher;
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::Audience;
 use crate::driver::signal::Address;
@@ -42,36 +43,46 @@ impl SubjectRouter {
     /// Runs until the stream has ended.
     pub(super) async fn run_deliveries(self: &Arc<Self>, hosted: &Arc<HostedStream>) -> Result<()> {
         let mut window = RecordWindow::default();
+        let mut prefetcher = Prefetcher::new(hosted.clone());
         loop {
             // Another node may serve the same consumers by now.
             while self.node().is_cut_off_from_quorum() {
                 sleep(RETRY_BACKOFF).await;
             }
-            let round = self.next_round(hosted)?;
+            let round = self.next_round(hosted, &mut prefetcher)?;
+            prefetcher.start_reads(self.internal_client());
             if !round.outputs.is_empty() {
-                Box::pin(self.send_outputs(hosted, round.outputs, &mut window)).await?;
+                Box::pin(self.send_outputs(hosted, round.outputs, &mut window, &prefetcher))
+                    .await?;
             }
 
             if round.pause == Some(Duration::ZERO) {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let window_pause = (!window.entries.is_empty()).then_some(WINDOW_IDLE_MAX);
+            let has_windows = !window.entries.is_empty()
+                || prefetcher.has_windows()
+                || !hosted.get_cache.lock().is_empty();
+            let window_pause = has_windows.then_some(WINDOW_IDLE_MAX);
             let pause = round.pause.into_iter().chain(window_pause).min();
-            if !wait_for_work(hosted, round.uncommitted, pause).await {
+            let has_work = wait_for_work(hosted, round.uncommitted, pause).await;
+            if !has_work && pause == window_pause {
                 window = RecordWindow::default();
+                prefetcher.drop_windows();
+                hosted.get_cache.lock().clear_if_unused();
             }
         }
     }
 
-    fn next_round(&self, hosted: &HostedStream) -> Result<Round> {
+    fn next_round(&self, hosted: &HostedStream, prefetcher: &mut Prefetcher) -> Result<Round> {
         let rebound = std::mem::take(&mut *hosted.rebound_consumers.lock());
+        let prefetched = prefetcher.collect();
         hosted.update(|state, now| {
-            for name in rebound {
+            for name in rebound.into_iter().chain(prefetched) {
                 state.stream.wake(&name);
             }
-            hosted.append_delete_markers(state);
-            let outputs = state.stream.serve(self, now);
+            hosted.append_delete_markers(state, now);
+            let outputs = state.stream.serve(self, prefetcher, now);
 
             let due_ms = state.stream.next_work_ms(now);
             state.wake_ms = due_ms.unwrap_or(i64::MAX);
@@ -90,6 +101,7 @@ impl SubjectRouter {
         hosted: &Arc<HostedStream>,
         outputs: Vec<Output>,
         window: &mut RecordWindow,
+        prefetcher: &Prefetcher,
     ) -> Result<()> {
         let mut batch = DeliveryBatch::default();
         for (index, output) in outputs.iter().enumerate() {
@@ -99,7 +111,8 @@ impl SubjectRouter {
             };
 
             let offset = offset_of(sequence);
-            if !window.offsets.contains(&offset) {
+            let prefetched = prefetcher.window_with(offset);
+            if prefetched.is_none() && !window.offsets.contains(&offset) {
                 let bytes_max = if is_followed_closely(sequence, &outputs[index + 1..]) {
                     READ_BYTES
                 } else {
@@ -107,7 +120,8 @@ impl SubjectRouter {
                 };
                 *window = self.read_for_delivery(hosted, offset, bytes_max).await;
             }
-            match window
+            match prefetched
+                .unwrap_or(window)
                 .first_at_or_after(offset)
                 .filter(|entry| entry.offset == offset)
             {

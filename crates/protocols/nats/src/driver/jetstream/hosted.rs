@@ -16,9 +16,14 @@ use streams::{Now, Stream, StreamConfig, Urgency};
 use subjects::OwnedMessage;
 use tokio::sync::{Notify, watch};
 
+use super::get_cache::GetCache;
 use super::offsets::sequence_of;
 use crate::driver::signal::Identity;
 use crate::limits::DEFERRED_REQUESTS_MAX;
+use crate::metrics::DropReason;
+
+/// Consumers may take a quarter of `nats.stream.index.bytes` in addition.
+const CONSUMER_MEMORY_DIVISOR: usize = 4;
 
 pub(super) struct HostedStream {
     pub node: Arc<Node>,
@@ -33,8 +38,26 @@ pub(super) struct HostedStream {
     /// The push consumers whose subjects have other subscribers now. It is taken under the table's
     /// lock, and so is not part of the state.
     pub rebound_consumers: Mutex<Vec<Arc<str>>>,
-    /// The memory of the indexes of all streams of the node.
-    index_bytes: Arc<AtomicUsize>,
+    pub get_cache: Mutex<GetCache>,
+    memory: Arc<StreamMemory>,
+}
+
+/// The memory of all streams of a node.
+#[derive(Default)]
+pub(super) struct StreamMemory {
+    index_bytes: AtomicUsize,
+    /// It has a limit of its own, so that readers cannot stop publishers.
+    consumer_bytes: AtomicUsize,
+    get_cache_bytes: Arc<AtomicUsize>,
+}
+
+/// Replaces one stream's part of a `total`.
+fn recount(total: &AtomicUsize, counted: &mut usize, bytes: usize) {
+    if bytes != *counted {
+        // The addition wraps if the part has shrunk.
+        total.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        *counted = bytes;
+    }
 }
 
 /// A reader's message to its consumer.
@@ -66,8 +89,9 @@ pub(super) struct State {
     /// When the task that delivers wakes by itself.
     pub wake_ms: i64,
     urgency: Urgency,
-    /// Its part of the node's `index_bytes`.
-    counted_bytes: usize,
+    /// Its parts of the node's [`StreamMemory`].
+    index_bytes: usize,
+    consumer_bytes: usize,
 }
 
 /// The error of a request to a stream that this node does not serve now.
@@ -79,7 +103,7 @@ impl HostedStream {
     pub fn new(
         node: Arc<Node>,
         partition: Arc<Partition>,
-        index_bytes: Arc<AtomicUsize>,
+        memory: Arc<StreamMemory>,
     ) -> HostedStream {
         HostedStream {
             node,
@@ -90,7 +114,8 @@ impl HostedStream {
             has_work: Notify::new(),
             has_changes: Notify::new(),
             rebound_consumers: Mutex::default(),
-            index_bytes,
+            get_cache: Mutex::new(GetCache::new(memory.get_cache_bytes.clone())),
+            memory,
         }
     }
 
@@ -128,7 +153,13 @@ impl HostedStream {
 
     /// Whether the indexes of the node's streams have used up their memory.
     pub fn lacks_memory(&self) -> bool {
-        self.index_bytes.load(Relaxed) > self.node.config().nats.stream_index_bytes_max
+        self.memory.index_bytes.load(Relaxed) > self.node.config().nats.stream_index_bytes_max
+    }
+
+    /// Whether the consumers of the node's streams have used up their memory.
+    pub fn consumers_lack_memory(&self) -> bool {
+        let index_bytes_max = self.node.config().nats.stream_index_bytes_max;
+        self.memory.consumer_bytes.load(Relaxed) > index_bytes_max / CONSUMER_MEMORY_DIVISOR
     }
 
     /// Begins to serve. Returns the messages that have waited for that.
@@ -144,7 +175,8 @@ impl HostedStream {
             watched_end: Offset::ZERO,
             wake_ms: i64::MIN,
             urgency: Urgency::None,
-            counted_bytes: 0,
+            index_bytes: 0,
+            consumer_bytes: 0,
         };
         let previous = std::mem::replace(&mut *self.phase.lock(), Phase::Serving(Box::new(state)));
         self.follow_declaration();
@@ -166,8 +198,9 @@ impl HostedStream {
     pub fn close(&self) -> (Option<Stream>, Vec<ConsumerMessage>) {
         self.retire();
         match std::mem::replace(&mut *self.phase.lock(), Phase::Closed) {
-            Phase::Serving(state) => {
-                self.index_bytes.fetch_sub(state.counted_bytes, Relaxed);
+            Phase::Serving(mut state) => {
+                recount(&self.memory.index_bytes, &mut state.index_bytes, 0);
+                recount(&self.memory.consumer_bytes, &mut state.consumer_bytes, 0);
                 (Some(state.stream), Vec::new())
             }
             Phase::Loading(deferred) => (None, deferred),
@@ -226,12 +259,21 @@ impl HostedStream {
             self.has_changes.notify_one();
         }
 
-        let bytes = state.stream.memory_bytes();
-        if bytes != state.counted_bytes {
-            // The addition wraps if the index has shrunk.
-            self.index_bytes
-                .fetch_add(bytes.wrapping_sub(state.counted_bytes), Relaxed);
-            state.counted_bytes = bytes;
+        let index_bytes = state.stream.memory_bytes();
+        recount(
+            &self.memory.index_bytes,
+            &mut state.index_bytes,
+            index_bytes,
+        );
+        let consumer_bytes = state.stream.consumer_memory_bytes();
+        recount(
+            &self.memory.consumer_bytes,
+            &mut state.consumer_bytes,
+            consumer_bytes,
+        );
+
+        if let count @ 1.. = state.stream.take_dropped_count() {
+            DropReason::StreamLimit.record_in(Some(self.name()), count);
         }
     }
 

@@ -18,6 +18,7 @@ impl SubjectRouter {
         link.serve(self, SubjectRouter::serve_checkpoint_access);
         link.serve(self, SubjectRouter::serve_publish);
         link.serve(self, SubjectRouter::serve_get);
+        link.serve(self, SubjectRouter::serve_last_messages);
         link.serve(self, SubjectRouter::serve_management);
         link.serve(self, SubjectRouter::serve_usage);
         internal_client.run_coordinator(&self.jetstream.checkpoint_store);
@@ -89,7 +90,7 @@ impl SubjectRouter {
         let stream = HostedStream::new(
             replicas.node.clone(),
             partition,
-            self.jetstream.index_bytes.clone(),
+            self.jetstream.memory.clone(),
         );
         if !stream.partition.is_stream() || !stream.is_current() {
             return None;

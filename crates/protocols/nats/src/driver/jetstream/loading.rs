@@ -1,6 +1,6 @@
-//! Builds a stream at its new leader, from its checkpoints and its whole log.
+//! Builds a stream at its new leader, from its checkpoints and the end of its log.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use broker::append::wait_for_acks;
@@ -12,7 +12,7 @@ use records::{LeaderEpoch, Offset};
 use streams::{Replay, Stream, StreamConfig};
 
 use super::hosted::{HostedStream, not_hosted};
-use super::offsets::sequence_of;
+use super::offsets::{offset_of, sequence_of};
 use crate::driver::router::SubjectRouter;
 use crate::record::StreamRecord;
 
@@ -53,9 +53,8 @@ impl SubjectRouter {
         let config = StreamConfig::from_json(&declaration.config)
             .map_err(|error| Kind::Failed.error(error))?;
         let entries = self.load_checkpoints(hosted, load_id).await?;
-        let mut replay = Replay::new(config, &entries, hosted.now())
+        let mut replay = Replay::new(config, entries, hosted.now())
             .map_err(|error| Kind::Failed.error(error))?;
-        drop(entries);
 
         // Nothing is appended until the stream is loaded.
         let opened = partition.clone();
@@ -73,8 +72,19 @@ impl SubjectRouter {
             replay.truncate(sequence_of(epoch_end.map_err(unavailable)?.min(end)) - 1);
         }
 
+        let first_unsummarized = loop {
+            match replay.add_next_summary() {
+                ControlFlow::Continue(()) => tokio::task::yield_now().await,
+                ControlFlow::Break(sequence) => break offset_of(sequence),
+            }
+        };
         let start = partition.log_start();
-        self.replay_log(hosted, start..end, &mut replay).await?;
+        self.replay_log(hosted, start.max(first_unsummarized)..end, &mut replay)
+            .await?;
+        while replay.expire_some(hosted.now()) {
+            tokio::task::yield_now().await;
+        }
+
         Ok(LoadedStream {
             stream: replay.finish(sequence_of(start)),
             declaration,

@@ -18,7 +18,7 @@ use records::{
 };
 use serde::{Deserialize, Serialize};
 use streams::errors::{HEADERS_TOO_LARGE, NOT_STORED, ROLLUP_FAILED};
-use streams::{ApiError, Refusal, Sequence, Stream};
+use streams::{ApiError, Now, Publication, Refusal, Sequence, Stream};
 use subjects::Message;
 
 use super::hosted::{HostedStream, State};
@@ -145,25 +145,18 @@ impl SubjectRouter {
             !self.node().is_cut_off_from_quorum(),
             "the leader has lost contact to its cluster",
         )?;
-        let decision = loop {
-            let attempt = hosted.update(|state, _| {
-                let revision = state.stream.required_revision();
-                let may_append = state.stream.is_config_stored();
-                (
-                    revision,
-                    may_append.then(|| hosted.admit(&mut state.stream, &request.batch)),
-                )
+        let (outcome, end, revision) = loop {
+            let (decision, revision) = hosted.update(|state, _| {
+                let decision = hosted.admit(&mut state.stream, &request.batch);
+                (decision, state.stream.required_revision())
             })?;
-            match attempt {
-                (revision, Some(decision)) => {
-                    break decision.map(|(outcome, end)| (outcome, end, revision));
-                }
-                (revision, None) => hosted.wait_until_stored(revision).await?,
+            match decision? {
+                Some((outcome, end)) => break (outcome, end, revision),
+                None => hosted.wait_until_stored(revision).await?,
             }
         };
 
         // The answer rests on all earlier records and decisions.
-        let (outcome, end, revision) = decision?;
         let guard = CommitGuard(&hosted, end);
         wait_for_acks(&hosted.partition, end, hosted.epoch)
             .await
@@ -202,8 +195,12 @@ fn shorten(batch: &Batch<'_>, records: &[Record<'_>]) -> Result<Bytes> {
 
 impl HostedStream {
     /// Decides about the first messages of a batch, and appends those that it takes. Returns the
-    /// offset whose commit the answer waits for.
-    fn admit(&self, stream: &mut Stream, bytes: &Bytes) -> Result<(Published, Offset)> {
+    /// offset whose commit the answer waits for, or `None` if a checkpoint has to come first.
+    fn admit(&self, stream: &mut Stream, bytes: &Bytes) -> Result<Option<(Published, Offset)>> {
+        if !stream.is_config_stored() {
+            return Ok(None);
+        }
+
         let batch = Batch::parse(bytes).map_err(|error| Kind::Invalid.error(error))?;
         let log = self.partition.log().map_err(unavailable)?;
         let producer = batch.header.producer_id;
@@ -211,10 +208,8 @@ impl HostedStream {
             producer.and_then(|id| log.first_batch_of(id, batch.header.producer_epoch))
         {
             let end = stored.last_offset.next();
-            return Ok((
-                Published::Stored(sequence_of(stored.first_offset())..sequence_of(end)),
-                end,
-            ));
+            let sequences = sequence_of(stored.first_offset())..sequence_of(end);
+            return Ok(Some((Published::Stored(sequences), end)));
         }
 
         let records = batch
@@ -230,8 +225,18 @@ impl HostedStream {
         for record in &records {
             let message = StreamRecord::new(self.name(), record);
             let decision = stream.check(&message.publication());
-            match decision.and_then(|()| Ok(check_resources(record, lacks_memory)?)) {
-                Ok(()) if refusals.is_empty() => {
+            match decision.and_then(|()| {
+                Ok(check_resources(
+                    stream,
+                    record,
+                    &message.publication(),
+                    lacks_memory,
+                )?)
+            }) {
+                Ok(())
+                    if refusals.is_empty()
+                        && !stream.must_await_checkpoint(&message.publication()) =>
+                {
                     stream.stage(first + staged_count as u64, time_ms, &message.publication());
                     staged_count += 1;
                 }
@@ -240,7 +245,7 @@ impl HostedStream {
             }
         }
         if staged_count == 0 {
-            return Ok((Published::Refused(refusals), log_end));
+            return Ok((!refusals.is_empty()).then_some((Published::Refused(refusals), log_end)));
         }
 
         let append = || -> Result<AppendedBatches> {
@@ -254,31 +259,46 @@ impl HostedStream {
         };
         let end = append().inspect_err(|_| stream.unstage(first))?;
         self.partition.count_produced(&end.info);
-        Ok((
-            Published::Stored(first..sequence_of(end.end_offset)),
-            end.end_offset,
-        ))
+        let sequences = first..sequence_of(end.end_offset);
+        Ok(Some((Published::Stored(sequences), end.end_offset)))
     }
 
     /// Appends the markers of the subjects whose last message has expired.
-    pub(super) fn append_delete_markers(&self, state: &mut State) {
-        let Some((subjects, headers)) = state.stream.take_delete_markers() else {
-            return;
-        };
-        let markers = subjects.iter().map(|subject| Message {
-            subject,
-            headers: &headers,
-            ..Message::default()
-        });
+    pub(super) fn append_delete_markers(&self, state: &mut State, now: Now) {
+        let mut end = None;
+        state
+            .stream
+            .append_delete_markers(now, |stream, subjects, headers| {
+                let markers = subjects.iter().map(|subject| Message {
+                    subject,
+                    headers,
+                    ..Message::default()
+                });
+                end = self.append_unchecked(stream, &Vec::from_iter(markers)).ok();
+                end.is_some()
+            });
+        if let Some(end) = end {
+            self.watch_commit(state, end);
+        }
+    }
+
+    /// Appends messages that no limit may refuse. Returns the offset after them.
+    fn append_unchecked(&self, stream: &mut Stream, messages: &[Message<'_>]) -> Result<Offset> {
         let batch = build_batch(
             BatchBuilder::new(Codec::None),
             self.partition.now(),
-            &Vec::from_iter(markers),
-        );
-        match batch.and_then(|batch| self.admit(&mut state.stream, &batch)) {
-            Ok((Published::Stored(_), end)) => self.watch_commit(state, end),
-            _ => DropReason::NotStored.record(),
-        }
+            messages,
+        )?;
+        let log_end = self.partition.log().map_err(unavailable)?.log_end();
+        let first = sequence_of(log_end);
+
+        let staged = self.stage_batches(stream, &batch, first, |_, _, _| Ok(()));
+        let appended = staged.map_err(unavailable).and_then(|()| {
+            Ok(self
+                .partition
+                .append_for_stream_owner(&batch, self.epoch, log_end)?)
+        });
+        Ok(appended.inspect_err(|_| stream.unstage(first))?.end_offset)
     }
 
     /// Stages the records of another protocol's batches from the sequence `first` on. `check`
@@ -288,7 +308,11 @@ impl HostedStream {
         stream: &mut Stream,
         bytes: &[u8],
         first: Sequence,
-        check: impl Fn(&Stream, &Record<'_>, &StreamRecord<'_>) -> std::result::Result<(), ApiError>,
+        mut check: impl FnMut(
+            &mut Stream,
+            &Record<'_>,
+            &StreamRecord<'_>,
+        ) -> std::result::Result<(), ApiError>,
     ) -> std::result::Result<(), Box<dyn std::error::Error>> {
         let time_ms = self.partition.new_record_timestamp().0;
         let mut sequence = first;
@@ -328,6 +352,7 @@ impl HostedStream {
         let lacks_memory = self.lacks_memory();
         // The stream may be full because it has the batch.
         let is_repeated = Batch::parse(bytes).is_ok_and(|batch| log.is_duplicate(&batch.header));
+        let mut must_wait = false;
         let staged = self.stage_batches(stream, bytes, first, |stream, record, message| {
             if is_repeated {
                 return Ok(());
@@ -337,7 +362,8 @@ impl HostedStream {
                 "only a NATS client may roll a whole stream up",
             )?;
             stream.check_rules(&message.publication())?;
-            check_resources(record, lacks_memory)
+            must_wait |= stream.must_await_checkpoint(&message.publication());
+            check_resources(stream, record, &message.publication(), lacks_memory)
         });
         let refusal = |error| AppendError::InvalidRecord {
             message: format!("The stream {} refuses the record: {error}", self.name()),
@@ -345,7 +371,13 @@ impl HostedStream {
         };
         let appended = staged
             .map_err(|error| refusal(error).into())
-            .and_then(|()| write());
+            .and_then(|()| {
+                if must_wait {
+                    Err(PartitionAppendError::NotLeader)
+                } else {
+                    write()
+                }
+            });
 
         match &appended {
             Err(_) => stream.unstage(first),
@@ -366,15 +398,23 @@ impl HostedStream {
     }
 }
 
-fn check_resources(record: &Record<'_>, lacks_memory: bool) -> std::result::Result<(), ApiError> {
+/// Without memory, a message that replaces another still passes, so that keys can be purged.
+fn check_resources(
+    stream: &Stream,
+    record: &Record<'_>,
+    publication: &Publication<'_>,
+    lacks_memory: bool,
+) -> std::result::Result<(), ApiError> {
     HEADERS_TOO_LARGE.ensure_because(
         record.headers.len() <= HEADERS_MAX,
         format_args!("a message has at most {HEADERS_MAX} headers"),
     )?;
-    NOT_STORED.ensure_because(
-        !lacks_memory,
-        "the node's streams have used up nats.stream.index.bytes",
-    )
+    if lacks_memory && !stream.replaces_message(publication) {
+        let error = NOT_STORED.because("the node's streams have used up nats.stream.index.bytes");
+        broker::refusals::record_limit_hit("nats", &error);
+        return Err(error);
+    }
+    Ok(())
 }
 
 impl StreamOwner for HostedStream {

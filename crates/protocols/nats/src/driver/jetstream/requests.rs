@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
-use broker::{NodeId, TopicId};
+use broker::entries::Entry;
+use broker::{Image, NodeId, TopicId};
 use bytes::Bytes;
 use gateway::link::{Effect, Request};
 use gateway::{Result, link, unavailable};
+use records::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use streams::{
@@ -109,6 +111,13 @@ pub(crate) fn server_name(node: NodeId) -> String {
     format!("walser-{node}")
 }
 
+/// The replicas that a stream has, which an operator may have changed. `None` while they move.
+pub(crate) fn replica_count(image: &Image, topic: TopicId) -> Option<i64> {
+    let topic = image.topic_by_id(topic)?;
+    let count = topic.partition(0)?.replicas.len().try_into().ok();
+    count.filter(|_| topic.reassignments.is_empty())
+}
+
 impl SubjectRouter {
     pub(super) async fn serve_get(self: Arc<Self>, get: Get) -> Result<GetOutcome> {
         let hosted = self.loaded_stream(get.topic).await?;
@@ -129,16 +138,10 @@ impl SubjectRouter {
             Some(found) => found,
         };
 
-        let offset = offset_of(found.sequence);
-        let replicas = &self.internal_client.replicas;
-        let window = replicas
-            .read_stored_entries(&hosted.partition, offset..offset.next(), 1)
-            .await?;
-        let Some(entry) = window.entries.first() else {
-            if window.offsets.contains(&offset) {
-                hosted.update(|state, _| state.stream.remove(found.sequence))?;
-            }
-            return Err(unavailable("the message was removed meanwhile"));
+        let cached = hosted.get_cache.lock().get(offset_of(found.sequence));
+        let entry = match cached {
+            Some(entry) => entry,
+            None => Box::pin(self.read_for_get(&hosted, found.sequence)).await?,
         };
 
         let record = StreamRecord::new(hosted.name(), &entry.record());
@@ -149,6 +152,35 @@ impl SubjectRouter {
             payload: entry.bytes.slice_ref(record.payload),
             headers: record.headers.into(),
         }))
+    }
+
+    /// Reads a message from the log, and keeps the rest of its batch for later gets.
+    async fn read_for_get(&self, hosted: &HostedStream, sequence: Sequence) -> Result<Entry> {
+        let offset = offset_of(sequence);
+        let replicas = &self.internal_client.replicas;
+        let window = replicas
+            .read_stored_entries(&hosted.partition, offset..Offset(i64::MAX), 1)
+            .await?;
+        let Some(entry) = window
+            .entries
+            .first()
+            .filter(|entry| entry.offset == offset)
+            .cloned()
+        else {
+            // A trim or damage has taken it.
+            if window.offsets.contains(&offset) {
+                hosted.update(|state, _| state.stream.remove(sequence))?;
+            }
+            return Err(unavailable("the message was removed meanwhile"));
+        };
+
+        let mut cache = hosted.get_cache.lock();
+        if cache.is_empty() {
+            // The task that delivers also clears an unused cache.
+            hosted.has_work.notify_one();
+        }
+        cache.insert(window);
+        Ok(entry)
     }
 
     pub(super) async fn serve_management(self: Arc<Self>, request: Manage) -> Result<Managed> {
@@ -165,6 +197,11 @@ impl SubjectRouter {
         hosted.wait_until_stored(revision).await?;
 
         let outcome = outcome.map(|mut answer| {
+            if request.operation == StreamOperation::Info
+                && let Some(count) = replica_count(&self.node().image(), request.topic)
+            {
+                answer["config"]["num_replicas"] = count.into();
+            }
             // The descriptions of a stream and of a consumer have a configuration.
             if let Some(config) = answer.get("config") {
                 let is_replicated = config["num_replicas"] != 1;
@@ -204,6 +241,7 @@ impl SubjectRouter {
                 caller: &user,
                 audience: self,
                 random_name: &request.random_name,
+                lacks_memory: hosted.consumers_lack_memory(),
                 now,
             };
             let outcome = state

@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use broker::coordinator::Coordinator;
 use broker::{Node, TopicId};
@@ -10,13 +9,12 @@ use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, ProducerEpoch, ProducerId};
 
 use super::checkpoint_store::CheckpointStore;
-use super::hosted::HostedStream;
+use super::hosted::{HostedStream, StreamMemory};
 use super::watchers::SubjectWatchers;
 
 pub(crate) struct JetStream {
     pub(super) hosted: RwLock<HashMap<TopicId, Arc<HostedStream>>>,
-    /// The memory of all their indexes.
-    pub(super) index_bytes: Arc<AtomicUsize>,
+    pub(super) memory: Arc<StreamMemory>,
     pub(super) checkpoint_store: Arc<Coordinator<CheckpointStore>>,
     pub watchers: SubjectWatchers,
     pub(super) forwarded_pulls: Mutex<HashMap<TopicId, ForwardedPulls>>,
@@ -36,7 +34,7 @@ impl JetStream {
     pub fn new(node: &Arc<Node>) -> JetStream {
         JetStream {
             hosted: RwLock::default(),
-            index_bytes: Arc::default(),
+            memory: Arc::default(),
             checkpoint_store: Arc::new(CheckpointStore::coordinator(node)),
             watchers: SubjectWatchers::default(),
             forwarded_pulls: Mutex::default(),

@@ -13,6 +13,7 @@ use streams::errors::{DENIED, STREAM_EXISTS, STREAMS_EXHAUSTED, SUBJECTS_OVERLAP
 use streams::{Compression, Storage, StreamConfig};
 
 use super::request::{ApiRequest, ApiResult, to_api_error};
+use crate::driver::jetstream::requests::replica_count;
 use crate::driver::signal::Identity;
 
 /// The largest `nats.max.payload.bytes`, with room for a subject and the framing.
@@ -140,8 +141,13 @@ impl ApiRequest {
     pub(super) async fn update_stream(&self, name: &str) -> ApiResult<Value> {
         let config = StreamConfig::parse(name, &self.message.payload)?;
         let stream = self.visible_stream(name)?;
-        let old = StreamConfig::from_json(&stream.config)?;
-        if config != old {
+        let declared = StreamConfig::from_json(&stream.config)?;
+        let mut old = declared.clone();
+        if let Some(count) = replica_count(&self.agent.gateway().image(), stream.topic) {
+            old.num_replicas = count;
+        }
+
+        if config != declared || config != old {
             config.check_update(&old)?;
             self.check_subjects(&config, &old.subjects)?;
             self.declare(&config, Some((&stream, &old)))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use broker::streams::StreamDeclaration;
+use env::clock::timeout;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use streams::limits::{INFOS_PER_PAGE, NAMES_PER_PAGE};
 
 use super::request::{ApiRequest, ApiResult};
 use crate::driver::jetstream::requests::CountUsage;
-use crate::limits::API_TIMEOUT;
+use crate::limits::LIST_TIMEOUT;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -69,15 +70,15 @@ impl ApiRequest {
         let calls = Vec::from_iter(
             on_page
                 .iter()
-                .map(|(name, stream)| self.stream_info(name, stream.topic)),
+                .map(|(name, stream)| timeout(LIST_TIMEOUT, self.stream_info(name, stream.topic))),
         );
 
         let mut infos = Vec::new();
         let mut missing = Vec::new();
         for ((name, _), outcome) in on_page.iter().zip(join_all(calls).await) {
             match outcome {
-                Ok(info) => infos.push(info),
-                Err(_) => missing.push(name),
+                Some(Ok(info)) => infos.push(info),
+                Some(Err(_)) | None => missing.push(name),
             }
         }
         let mut page = json::page("streams", infos, offset, streams.len(), INFOS_PER_PAGE);
@@ -108,7 +109,7 @@ impl ApiRequest {
         let link = &self.agent.router.internal_client.router;
         let calls = by_leader
             .iter()
-            .map(|(node, request)| link.call_node(*node, request, API_TIMEOUT / 4));
+            .map(|(node, request)| link.call_node(*node, request, LIST_TIMEOUT));
         let usages = Vec::from_iter(join_all(Vec::from_iter(calls)).await.into_iter().flatten());
         Ok(json!({
             "memory": usages.iter().map(|usage| usage.memory_bytes).sum::<u64>(),

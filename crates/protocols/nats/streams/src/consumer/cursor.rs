@@ -71,6 +71,10 @@ impl Cursor {
         self.pending
     }
 
+    pub fn memory_bytes(&self) -> usize {
+        self.upcoming.capacity() * size_of::<Sequence>()
+    }
+
     pub fn snapshot_end(&self) -> Sequence {
         self.snapshot_end
     }

@@ -71,7 +71,7 @@ impl Consumer {
             .filter(|inbox| audience.of_inbox(inbox) != Readiness::Absent);
         ConsumerSummary {
             name: self.name.clone(),
-            is_durable: !self.config.durable_name.is_empty(),
+            is_durable: self.is_durable(),
             reader_count: awaited.count() + usize::from(self.is_bound(audience)),
         }
     }

@@ -9,7 +9,7 @@ use super::round::{Round, Stop};
 use super::state::Consumer;
 use crate::config::limit;
 use crate::json;
-use crate::limits::WAITING_MAX;
+use crate::limits::{WAITING_MAX, WAITING_WITHOUT_MEMORY_MAX};
 use crate::output::{Output, Readiness, status};
 use crate::time::{NANOS_PER_MS, Now, to_ms};
 
@@ -29,6 +29,7 @@ impl Consumer {
         let request = self.check_pull(body)?;
         let period_ms = to_ms(request.idle_heartbeat);
         self.active_ms = now.ms;
+        self.inbox_bytes_max = self.inbox_bytes_max.max(inbox.len());
         self.pulls.push_back(Pull {
             inbox: inbox.into(),
             messages_left: limit(request.batch).unwrap_or(1),
@@ -144,7 +145,10 @@ impl Consumer {
     /// Ends the requests that must not wait any longer, and sends heartbeats to the others.
     fn end_due_pulls(&mut self, stop: Stop, round: &mut Round<'_>) {
         let now = round.now;
-        let waiting_max = usize::try_from(self.config.max_waiting).unwrap_or(usize::MAX);
+        let mut waiting_max = usize::try_from(self.config.max_waiting).unwrap_or(usize::MAX);
+        if self.pulls.len() > WAITING_WITHOUT_MEMORY_MAX && round.resources.lacks_memory() {
+            waiting_max = waiting_max.min(WAITING_WITHOUT_MEMORY_MAX);
+        }
         let mut waiting_count = 0;
         for mut pull in std::mem::take(&mut self.pulls) {
             if pull.expires_ms.is_some_and(|end_ms| end_ms <= now.ms) {

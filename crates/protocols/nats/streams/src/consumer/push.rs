@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::push_target::Push;
 use super::round::{Round, Stop};
 use super::state::Consumer;
-use crate::limits::{DENIED_PAUSE_MS, FLOW_WINDOW_BYTES};
+use crate::limits::FLOW_WINDOW_BYTES;
 use crate::output::{Audience, Output, Readiness, status};
 use crate::time::to_ms;
 
@@ -44,6 +44,8 @@ impl Consumer {
 
     fn deliver_to_target(&mut self, round: &mut Round<'_>) -> Stop {
         let target = self.push.target.clone();
+        let audience = round.audience;
+        let may_send = audience.may_send(&self.creator, &target);
         loop {
             if self.push.flow_request.is_none()
                 && self.push.unconfirmed_bytes > FLOW_WINDOW_BYTES / 2
@@ -63,11 +65,8 @@ impl Consumer {
                 Ok(delivery) => delivery,
                 Err(stop) => return stop,
             };
-            if !round
-                .audience
-                .may_receive(&target, &self.stream_name, delivery.subject())
-            {
-                return Stop::Until(round.now.ms + DENIED_PAUSE_MS);
+            if !may_send || !audience.may_receive(&target, &self.stream_name, delivery.subject()) {
+                return Stop::denied(round.now);
             }
             if self.config.flow_control {
                 self.push.unconfirmed_bytes += delivery.size();

@@ -1,8 +1,8 @@
 //! One turn of a stream's consumers, and how it ends for each.
 
 use crate::index::MessageIndex;
-use crate::limits::{LAGGING_PAUSE_MS, ROUND_BYTES_MAX, ROUND_MESSAGES_MAX};
-use crate::output::{Audience, Output};
+use crate::limits::{DENIED_PAUSE_MS, LAGGING_PAUSE_MS, ROUND_BYTES_MAX, ROUND_MESSAGES_MAX};
+use crate::output::{Audience, Output, Resources};
 use crate::sequence::Sequence;
 use crate::time::Now;
 
@@ -12,6 +12,7 @@ pub(crate) struct Round<'a> {
     pub number: u64,
     pub now: Now,
     pub audience: &'a dyn Audience,
+    pub resources: &'a mut dyn Resources,
     pub index: &'a MessageIndex,
     pub outputs: &'a mut Vec<Output>,
     /// The messages that were settled by their delivery.
@@ -42,7 +43,7 @@ pub(crate) enum Served {
 pub(super) enum Stop {
     /// It has no message, or is paused.
     Drained,
-    /// It waits for a request, an acknowledgement, or the answer of flow control.
+    /// It waits for a request, an acknowledgement, tiered storage, or the answer of flow control.
     Blocked,
     /// It goes on at this time.
     Until(i64),
@@ -50,6 +51,11 @@ pub(super) enum Stop {
 }
 
 impl Stop {
+    /// A permission or memory is missing. No event tells when that ends.
+    pub fn denied(now: Now) -> Stop {
+        Stop::Until(now.ms + DENIED_PAUSE_MS)
+    }
+
     /// The readers have too much to read.
     pub fn lagging(now: Now) -> Stop {
         Stop::Until(now.ms + LAGGING_PAUSE_MS)

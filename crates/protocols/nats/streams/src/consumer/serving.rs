@@ -11,6 +11,7 @@ use crate::checkpoint::SequencePair;
 use crate::config::consumer::AckPolicy;
 use crate::config::limit;
 use crate::index::{Indexed, MessageIndex};
+use crate::limits::UNACKED_WITHOUT_MEMORY_MAX;
 use crate::output::Output;
 use crate::time::{NANOS_PER_MS, to_ms};
 
@@ -49,6 +50,9 @@ impl Consumer {
             round
                 .outputs
                 .push(self.advisory(kind, sequence, deliveries, json!({}), now));
+            if round.resources.lacks_memory() {
+                self.unacked.remove(sequence);
+            }
             self.move_ack_floor();
         }
 
@@ -106,7 +110,7 @@ impl Consumer {
     /// The message whose turn it is. Repetitions come first.
     pub(super) fn next_delivery<'a>(
         &mut self,
-        round: &Round<'a>,
+        round: &mut Round<'a>,
     ) -> Result<NextDelivery<'a>, Stop> {
         if self.pause_left_ms(round.now).is_some() {
             return Err(Stop::Drained);
@@ -115,6 +119,12 @@ impl Consumer {
             Some(message) => message,
             None if self.is_at_ack_limit() && self.cursor.pending() > 0 => {
                 return Err(Stop::Blocked);
+            }
+            None if self.unacked.len() >= UNACKED_WITHOUT_MEMORY_MAX
+                && self.cursor.pending() > 0
+                && round.resources.lacks_memory() =>
+            {
+                return Err(Stop::denied(round.now));
             }
             None => self.cursor.peek(round.index).ok_or(Stop::Drained)?,
         };
@@ -125,6 +135,9 @@ impl Consumer {
         }
         if round.is_full() {
             return Err(Stop::RoundFull);
+        }
+        if !round.resources.prefetch(&self.name, message.sequence) {
+            return Err(Stop::Blocked);
         }
 
         let count = self.unacked.delivery_count(message.sequence) + 1;

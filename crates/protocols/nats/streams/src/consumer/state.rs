@@ -18,17 +18,26 @@ use crate::checkpoint::{
 };
 use crate::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::config::stream::{Retention, StreamConfig};
+use crate::creator::Creator;
 use crate::filters::Filters;
 use crate::index::MessageIndex;
 use crate::output::{Audience, Output, Readiness, status};
 use crate::sequence::Sequence;
 use crate::time::{NANOS_PER_MS, Now, format_time};
 
+/// About the memory of a consumer, of an unacknowledged message and of a waiting pull.
+const CONSUMER_BYTES: usize = 2 << 10;
+const UNACKED_BYTES: usize = 96;
+const PULL_BYTES: usize = 128;
+
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub name: Arc<str>,
+    pub creator: Creator,
     pub(super) stream_name: Arc<str>,
     pub(super) config: ConsumerConfig,
+    /// The size of `config` as JSON.
+    config_bytes: usize,
     pub(super) created_ms: i64,
     /// The time of day of `pause_until`.
     pub(super) pause_end_ms: Option<i64>,
@@ -46,6 +55,8 @@ pub(crate) struct Consumer {
 
     /// The waiting requests of a pull consumer, in the order of their turns.
     pub(super) pulls: VecDeque<Pull>,
+    /// The longest inbox that a pull has had.
+    pub(super) inbox_bytes_max: usize,
     pub(super) push: Push,
     pub(super) pace: Pace,
     /// When it last had a reader, on the monotonic clock.
@@ -55,10 +66,19 @@ pub(crate) struct Consumer {
     pub(super) last_ack_ms: Option<i64>,
 }
 
+/// What a consumer is, apart from its progress.
+#[derive(Debug, Default)]
+pub(crate) struct Definition {
+    pub config: ConsumerConfig,
+    pub created_ms: i64,
+    pub creator: Creator,
+}
+
 impl Consumer {
     /// A new consumer at the start that its configuration names.
     pub fn new(
         config: ConsumerConfig,
+        creator: Creator,
         stream: &StreamConfig,
         index: &MessageIndex,
         now: Now,
@@ -90,7 +110,12 @@ impl Consumer {
             },
         };
 
-        let mut consumer = Consumer::restore(config, now.wall_ms, progress, stream, index, now);
+        let definition = Definition {
+            config,
+            created_ms: now.wall_ms,
+            creator,
+        };
+        let mut consumer = Consumer::restore(definition, progress, stream, index, now);
         consumer.is_definition_changed = true;
         consumer.is_progress_changed = true;
         consumer
@@ -98,18 +123,20 @@ impl Consumer {
 
     /// A consumer as a checkpoint has it, without its unacknowledged messages.
     pub fn restore(
-        config: ConsumerConfig,
-        created_ms: i64,
+        definition: Definition,
         progress: StoredProgress,
         stream: &StreamConfig,
         index: &MessageIndex,
         now: Now,
     ) -> Consumer {
+        let config = definition.config;
         let next = progress.delivered.stream_seq + 1;
         Consumer {
             name: config.name.as_str().into(),
             stream_name: stream.name.as_str().into(),
-            created_ms,
+            creator: definition.creator,
+            config_bytes: config.to_json().len(),
+            created_ms: definition.created_ms,
             pause_end_ms: config.pause_end_ms(),
             is_stored: needs_storage(&config, stream),
             is_definition_changed: false,
@@ -119,6 +146,7 @@ impl Consumer {
             ack_floor: progress.ack_floor,
             unacked: Unacked::default(),
             pulls: VecDeque::new(),
+            inbox_bytes_max: 0,
             push: Push::new(&config, now),
             pace: Pace::new(&config, index),
             active_ms: now.ms,
@@ -148,6 +176,19 @@ impl Consumer {
 
     pub fn filters(&self) -> &Filters {
         self.cursor.filters()
+    }
+
+    pub fn is_durable(&self) -> bool {
+        !self.config.durable_name.is_empty()
+    }
+
+    /// About its memory.
+    pub fn memory_bytes(&self) -> usize {
+        CONSUMER_BYTES
+            + self.config_bytes
+            + self.cursor.memory_bytes()
+            + self.unacked.held_count() * UNACKED_BYTES
+            + self.pulls.len() * (PULL_BYTES + self.inbox_bytes_max)
     }
 
     pub fn is_stored(&self) -> bool {
@@ -253,6 +294,7 @@ impl Consumer {
         self.is_definition_changed = true;
         self.is_progress_changed = true;
         self.active_ms = now.ms;
+        self.config_bytes = config.to_json().len();
         self.config = config;
     }
 
@@ -328,6 +370,7 @@ impl Consumer {
             changes.push(key(ConsumerPart::Definition).put(&StoredDefinition {
                 config: self.config.to_json(),
                 created_ms: self.created_ms,
+                creator: self.creator.clone(),
             }));
         }
 

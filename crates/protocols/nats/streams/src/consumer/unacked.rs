@@ -40,6 +40,11 @@ impl Unacked {
         self.open.len()
     }
 
+    /// The open and the exhausted messages.
+    pub fn held_count(&self) -> usize {
+        self.open.len() + self.exhausted.len()
+    }
+
     pub fn redelivered_count(&self) -> usize {
         self.repeated_count + self.exhausted.len()
     }

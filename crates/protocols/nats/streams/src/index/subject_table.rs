@@ -70,6 +70,14 @@ impl SubjectTable {
             .map(|(_, id)| self.by_id(*id))
     }
 
+    /// The names from one on, in order.
+    pub fn names_from(&self, first: &str) -> impl Iterator<Item = &Arc<str>> {
+        let later = self
+            .ids
+            .range::<str, _>((Bound::Included(first), Bound::Unbounded));
+        later.map(|(name, _)| name)
+    }
+
     /// Adds the newest sequence of a subject.
     pub fn push(&mut self, name: &Arc<str>, sequence: Sequence) -> SubjectId {
         let id = *self.ids.entry(name.clone()).or_insert_with(|| {

@@ -2,13 +2,15 @@
 //!
 //! A decision sees the staged messages too. So its answer has to wait until those are committed.
 
+use std::collections::VecDeque;
+
 use serde::{Deserialize, Serialize};
 use subjects::headers::MESSAGE_ID;
 
 use super::staging::{Growth, StagedMessage};
 use super::state::Stream;
 use crate::config::limit;
-use crate::config::stream::Discard;
+use crate::config::stream::{Discard, Retention};
 use crate::errors::{self, ApiError, NOT_STORED};
 use crate::filters::Filters;
 use crate::index::Facts;
@@ -35,6 +37,7 @@ impl From<ApiError> for Refusal {
 impl Stream {
     /// Decides about a message of a NATS client.
     pub fn check(&self, publication: &Publication<'_>) -> Result<(), Refusal> {
+        self.check_seal_and_size(publication)?;
         if !publication.headers.is_empty() {
             publication.check_supported()?;
             let expected_stream = publication.header("Nats-Expected-Stream");
@@ -49,7 +52,15 @@ impl Stream {
             }
             self.check_conditions(publication)?;
         }
-        Ok(self.check_rules(publication)?)
+        Ok(self.check_limits(publication)?)
+    }
+
+    fn check_seal_and_size(&self, publication: &Publication<'_>) -> Result<(), ApiError> {
+        errors::SEALED.ensure(!self.config.sealed)?;
+        let size = publication.headers.len() + publication.payload_len;
+        let size_max = limit(self.config.max_msg_size).unwrap_or(u64::MAX);
+        errors::MESSAGE_TOO_LARGE.ensure(size as u64 <= size_max)?;
+        errors::HEADERS_TOO_LARGE.ensure(publication.headers.len() <= HEADER_BYTES_MAX)
     }
 
     fn check_conditions(&self, publication: &Publication<'_>) -> Result<(), ApiError> {
@@ -61,11 +72,14 @@ impl Stream {
             }
         };
 
-        let other_subject = publication.header("Nats-Expected-Last-Subject-Sequence-Subject");
+        let other_subject = publication.condition_filter();
         match publication.header("Nats-Expected-Last-Subject-Sequence") {
             Some(expected) => {
                 let filter = other_subject.unwrap_or(publication.subject);
-                let committed = || self.index.last_matching(&Filters::new([filter]));
+                let committed = || {
+                    let last = self.index.last_matching(&Filters::new([filter]));
+                    last.filter(|_| !self.expiry.awaiting_marker.contains_key(filter))
+                };
                 let last = self.staged.last_matching(filter).or_else(committed);
                 require_sequence(expected, last.unwrap_or(0))?;
             }
@@ -83,23 +97,21 @@ impl Stream {
             .map_or(&self.last_id, |last| &last.id)
             .as_deref()
             .unwrap_or_default();
-        match publication.header("Nats-Expected-Last-Msg-Id") {
-            Some(expected) if expected != last_id => {
-                Err(errors::WRONG_LAST_ID.with_detail(last_id))
-            }
-            _ => Ok(()),
-        }
+        // The error does not name the id, because the publisher may have no right to that message.
+        let expected_id = publication.header("Nats-Expected-Last-Msg-Id");
+        errors::WRONG_LAST_ID.ensure(expected_id.is_none_or(|expected| expected == last_id))
     }
 
-    /// Decides about a message of any protocol.
+    /// Decides about a message of another protocol, which has no conditions.
     pub fn check_rules(&self, publication: &Publication<'_>) -> Result<(), ApiError> {
+        self.check_seal_and_size(publication)?;
+        self.check_limits(publication)
+    }
+
+    fn check_limits(&self, publication: &Publication<'_>) -> Result<(), ApiError> {
         let config = &self.config;
         let exceeds = |value: u64, max: i64| limit(max).is_some_and(|max| value > max);
 
-        errors::SEALED.ensure(!config.sealed)?;
-        let size = publication.headers.len() + publication.payload_len;
-        errors::MESSAGE_TOO_LARGE.ensure(!exceeds(size as u64, config.max_msg_size))?;
-        errors::HEADERS_TOO_LARGE.ensure(publication.headers.len() <= HEADER_BYTES_MAX)?;
         errors::TTL_DISABLED.ensure(publication.lifetime()?.is_none() || config.allow_msg_ttl)?;
         let rollup = publication.rollup()?;
         errors::ROLLUP_FAILED.ensure(rollup.is_none() || config.allow_rollup_hdrs)?;
@@ -108,7 +120,11 @@ impl Stream {
         let facts = facts_of(publication, 0);
         let bytes = self.index.counted_bytes(facts);
         NOT_STORED.ensure_because(!exceeds(bytes, config.max_bytes), "maximum bytes exceeded")?;
-        if config.discard == Discard::Old {
+        let is_unwanted = || {
+            config.retention == Retention::Interest
+                && !self.consumers.has_match(publication.subject)
+        };
+        if config.discard == Discard::Old || is_unwanted() {
             return Ok(());
         }
 
@@ -130,25 +146,68 @@ impl Stream {
         )
     }
 
-    fn is_subject_full(&self, subject: &str) -> bool {
-        limit(self.config.max_msgs_per_subject).is_some_and(|len_max| {
-            let committed = self
-                .index
-                .sequences_of(subject)
-                .map_or(0, |sequences| sequences.len());
-            committed as u64 + self.staged.of_subject(subject).count >= len_max
-        })
-    }
-
-    /// What a message would add to a stream that refuses messages at its limits. It may be too
-    /// high, but never too low.
-    fn growth_by(&self, subject: &str, facts: Facts, rollup: Option<Rollup>) -> Growth {
-        let config = &self.config;
-        if config.discard == Discard::Old || (config.max_msgs < 0 && config.max_bytes < 0) {
-            return Growth::default();
+    /// Whether a message has to wait for [`Stream::required_revision`] before it is appended.
+    ///
+    /// It does if a replay without the latest acknowledgements would find no room for it. That replay
+    /// would evict the oldest messages, which need not be the acknowledged ones.
+    pub fn must_await_checkpoint(&mut self, publication: &Publication<'_>) -> bool {
+        let released = self.released.total();
+        if released.messages == 0 {
+            return false;
         }
 
+        let config = &self.config;
+        let exceeds = |value: u64, max: i64| limit(max).is_some_and(|max| value > max);
+        let staged = self.staged.growth();
+        let messages = self.index.len() + staged.messages + released.messages + 1;
+        let own_bytes = self.index.counted_bytes(facts_of(publication, 0));
+        let bytes = self.index.bytes() + staged.bytes + released.bytes + own_bytes;
+        let exceeds_total = config.discard == Discard::Old
+            && (exceeds(messages, config.max_msgs) || exceeds(bytes, config.max_bytes));
+
+        let subject = publication.subject;
+        let released_count = self.released.count_of(subject);
+        let exceeds_subject = released_count > 0
+            && exceeds(
+                self.count_of(subject) + released_count + 1,
+                config.max_msgs_per_subject,
+            );
+
+        let must_wait = exceeds_total || exceeds_subject;
+        if must_wait {
+            self.require_checkpoint();
+        }
+        must_wait
+    }
+
+    /// Whether a message takes the place of another one, and so needs no more memory.
+    #[must_use]
+    pub fn replaces_message(&self, publication: &Publication<'_>) -> bool {
+        let is_rollup =
+            matches!(publication.rollup(), Ok(Some(_))) && self.count_of(publication.subject) > 0;
+        publication.header(MESSAGE_ID).is_none()
+            && (is_rollup || self.is_subject_full(publication.subject))
+    }
+
+    /// The committed and the staged messages of a subject.
+    fn count_of(&self, subject: &str) -> u64 {
+        let committed = self.index.sequences_of(subject).map_or(0, VecDeque::len);
+        committed as u64 + self.staged.of_subject(subject).count
+    }
+
+    fn is_subject_full(&self, subject: &str) -> bool {
+        limit(self.config.max_msgs_per_subject)
+            .is_some_and(|len_max| self.count_of(subject) >= len_max)
+    }
+
+    /// What a message would add to the stream. It may be too high, but never too low.
+    fn growth_by(&self, subject: &str, facts: Facts, rollup: Option<Rollup>) -> Growth {
+        let config = &self.config;
         let bytes = self.index.counted_bytes(facts);
+        if config.discard == Discard::Old || (config.max_msgs < 0 && config.max_bytes < 0) {
+            return Growth { messages: 1, bytes };
+        }
+
         let committed = self.index.sequences_of(subject);
         let staged_count = self.staged.of_subject(subject).count;
         let has_earlier = committed.is_some() || staged_count > 0;

@@ -7,7 +7,7 @@ use super::state::Stream;
 use crate::consumer::{Acknowledgement, Round};
 use crate::consumer_table::Turn;
 use crate::endpoint::ConsumerOperation;
-use crate::output::{Audience, Output, status};
+use crate::output::{Audience, Output, Resources, status};
 use crate::sequence::Sequence;
 use crate::time::Now;
 
@@ -30,7 +30,7 @@ impl Stream {
         let Some(consumer) = self.consumers.get(name) else {
             return self.send_status(reply, NO_RESPONDERS);
         };
-        if !self.may_use(caller, consumer.config()) {
+        if !self.may_use(caller, consumer.config(), &consumer.creator) {
             // Clients take any answer to an acknowledgement for its confirmation.
             if operation == ConsumerOperation::Pull {
                 self.send_status(reply, "403 Permission Denied");
@@ -112,18 +112,24 @@ impl Stream {
         self.outputs.push(Output::Reply(reply, body));
     }
 
-    /// Gives a consumer a turn, because the subscribers of its subject may have changed.
+    /// Gives a consumer a turn, because its subscribers have changed or a prefetch has ended.
     pub fn wake(&mut self, name: &str) {
         self.consumers.update(name, |_| ((), Turn::Needed));
     }
 
     /// Runs one round, and returns all that is to be sent.
-    pub fn serve(&mut self, audience: &dyn Audience, now: Now) -> Vec<Output> {
+    pub fn serve(
+        &mut self,
+        audience: &dyn Audience,
+        resources: &mut dyn Resources,
+        now: Now,
+    ) -> Vec<Output> {
         self.round_count += 1;
         let mut round = Round {
             number: self.round_count,
             now,
             audience,
+            resources,
             index: &self.index,
             outputs: &mut self.outputs,
             settled: Vec::new(),

@@ -85,6 +85,9 @@ impl Stream {
         };
 
         let message = self.index.get(sequence)?;
+        if self.expiry.awaiting_marker.contains_key(message.subject) {
+            return None;
+        }
         Some(FoundMessage {
             sequence,
             subject: message.subject.clone(),

@@ -14,6 +14,11 @@ impl Stream {
         self.index.len()
     }
 
+    /// Its subjects from one on, in order.
+    pub fn subjects_from(&self, first: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.index.subjects_from(first)
+    }
+
     /// The names of all its consumers.
     #[must_use]
     pub fn all_consumer_names(&self) -> Vec<Arc<str>> {
@@ -26,7 +31,7 @@ impl Stream {
     pub fn durable_consumer_names(&self) -> Vec<Arc<str>> {
         self.consumers
             .iter()
-            .filter(|consumer| !consumer.config().durable_name.is_empty())
+            .filter(|consumer| consumer.is_durable())
             .map(|consumer| consumer.name.clone())
             .collect()
     }

@@ -1,4 +1,4 @@
-//! When the messages of a stream end, and which subjects have lost their last one.
+//! When the messages of a stream end, and which of them wait for a delete marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,20 +18,18 @@ pub(super) struct Expiry {
     pub deadlines: Deadlines<i64, Sequence>,
     /// `max_age` has passed over all messages before this one.
     pub aged_end: Sequence,
-    /// The subjects whose last message has expired, and that need a delete marker.
-    pub emptied: BTreeSet<Arc<str>>,
+    /// The expired messages that are the last of their subjects. Each stays until a delete marker
+    /// or another message replaces it, so that a new leader knows that the marker is missing.
+    pub awaiting_marker: BTreeMap<Arc<str>, Sequence>,
+    /// The subjects that need a marker, and have none in the log yet.
+    pub unmarked: BTreeSet<Arc<str>>,
+    /// No marker is appended before this monotonic time.
+    pub marker_retry_ms: i64,
 }
 
 impl Expiry {
     /// Notes a new message.
-    pub fn add(
-        &mut self,
-        sequence: Sequence,
-        subject: &str,
-        time_ms: i64,
-        lifetime: Option<Lifetime>,
-    ) {
-        self.emptied.remove(subject);
+    pub fn add(&mut self, sequence: Sequence, time_ms: i64, lifetime: Option<Lifetime>) {
         let end_ms = match lifetime {
             None => return,
             Some(Lifetime::Unlimited) => None,
@@ -41,19 +39,26 @@ impl Expiry {
         self.deadlines.reschedule(&sequence, None, end_ms);
     }
 
-    pub fn remove(&mut self, sequence: Sequence) {
+    /// The lifetime of a message, counted from `time_ms`.
+    pub fn lifetime_of(&self, sequence: Sequence, time_ms: i64) -> Option<Lifetime> {
+        let end_ms = self.ends.get(&sequence)?;
+        Some(end_ms.map_or(Lifetime::Unlimited, |end_ms| {
+            Lifetime::Ms(end_ms.saturating_sub(time_ms))
+        }))
+    }
+
+    pub fn remove(&mut self, sequence: Sequence, subject: &str) {
         if let Some(end_ms) = self.ends.remove(&sequence) {
             self.deadlines.reschedule(&sequence, end_ms, None);
         }
+        // Such a subject has only this message.
+        if self.awaiting_marker.remove(subject).is_some() {
+            self.unmarked.remove(subject);
+        }
     }
 
-    pub fn clear_lifetimes(&mut self) {
-        self.ends.clear();
-        self.deadlines = Deadlines::default();
-    }
-
-    pub fn has_emptied_subjects(&self) -> bool {
-        !self.emptied.is_empty()
+    pub fn next_marker_ms(&self) -> Option<i64> {
+        (!self.unmarked.is_empty()).then_some(self.marker_retry_ms)
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use super::state::Stream;
 use crate::config::consumer::ConsumerConfig;
 use crate::config::stream::Retention;
+use crate::creator::Creator;
 use crate::endpoint::StreamOperation;
 use crate::errors::{self, ApiError, DENIED};
 use crate::filters::Filters;
@@ -17,6 +18,9 @@ use crate::time::{NO_TIME, Now, format_time};
 
 /// The permissions of a user, as far as they depend on a stream's consumers and subjects.
 pub trait Caller {
+    /// Who it is.
+    fn as_creator(&self) -> Creator;
+
     /// Whether it may read the stream's messages that a filter selects.
     fn may_read(&self, filter: &str) -> bool;
     /// Whether it may share the progress of the consumer with this name.
@@ -34,6 +38,8 @@ pub struct RequestContext<'a> {
     pub audience: &'a dyn Audience,
     /// The name for a new consumer that has none.
     pub random_name: &'a str,
+    /// Whether the consumers of the node have used up their memory.
+    pub lacks_memory: bool,
     /// The time.
     pub now: Now,
 }
@@ -97,10 +103,16 @@ impl Stream {
     }
 
     /// Whether a user may create, read and change a consumer. One whose progress matters to others
-    /// is a group.
-    pub(super) fn may_use(&self, caller: &dyn Caller, config: &ConsumerConfig) -> bool {
-        let is_private =
-            config.durable_name.is_empty() && self.config.retention == Retention::Limits;
+    /// is a group, and so is that of another user.
+    pub(super) fn may_use(
+        &self,
+        caller: &dyn Caller,
+        config: &ConsumerConfig,
+        creator: &Creator,
+    ) -> bool {
+        let is_private = config.durable_name.is_empty()
+            && self.config.retention == Retention::Limits
+            && creator.principal == caller.as_creator().principal;
         config
             .filter_texts()
             .all(|filter| self.may_read(caller, filter))
@@ -192,6 +204,8 @@ impl Stream {
             request.no_erase,
             "Walser does not overwrite a deleted message, so the request needs no_erase",
         )?;
+        let kept = self.index.first_sequence()..=self.index.last_sequence();
+        errors::DELETE_FAILED.ensure_because(kept.contains(&request.seq), "no message found")?;
         errors::SEQUENCE_NOT_FOUND.ensure_because(
             self.index.get(request.seq).is_some(),
             format_args!("sequence {} not found", request.seq),

@@ -11,6 +11,7 @@ use crate::config::limit;
 use crate::config::stream::Retention;
 use crate::consumer::Consumer;
 use crate::consumer_table::Turn;
+use crate::creator::Creator;
 use crate::errors::{self, ApiError, DENIED};
 use crate::json;
 use crate::limits::{CONSUMERS_MAX, INFOS_PER_PAGE, NAMES_PER_PAGE};
@@ -65,19 +66,20 @@ impl Stream {
             .consumers
             .get(name)
             .ok_or_else(|| errors::CONSUMER_NOT_FOUND.error())?;
-        self.require_use(consumer.config(), context)?;
+        self.require_use(consumer.config(), &consumer.creator, context)?;
         Ok(consumer)
     }
 
     fn require_use(
         &self,
         config: &ConsumerConfig,
+        creator: &Creator,
         context: RequestContext<'_>,
     ) -> Result<(), ApiError> {
         DENIED.ensure_because(
-            self.may_use(context.caller, config),
+            self.may_use(context.caller, config, creator),
             "a consumer needs the permission 'read' on its subjects or its stream's topic, \
-             and also on the group of its name if it is durable or removes messages",
+             and also on the group of its name if it is durable, removes messages or is another user's",
         )
     }
 
@@ -120,9 +122,10 @@ impl Stream {
     ) -> Result<Value, ApiError> {
         let ListRequest { offset } = json::parse(body)?;
         let consumers = self.consumers.iter();
-        let usable = Vec::from_iter(
-            consumers.filter(|consumer| self.may_use(context.caller, consumer.config())),
-        );
+        let usable =
+            Vec::from_iter(consumers.filter(|consumer| {
+                self.may_use(context.caller, consumer.config(), &consumer.creator)
+            }));
         let items = usable
             .iter()
             .skip(offset)
@@ -165,7 +168,8 @@ impl Stream {
         errors::FILTER_MISMATCH
             .ensure(filter.is_none_or(|filter| filter == config.filter_subject))?;
 
-        self.require_use(&config, context)?;
+        let caller = context.caller.as_creator();
+        self.require_use(&config, &caller, context)?;
         DENIED.ensure_because(
             !config.is_push() || context.caller.may_deliver_to(&config.deliver_subject),
             "the deliver subject needs the permission 'write', and must belong to no stream or service",
@@ -175,22 +179,32 @@ impl Stream {
         match self.consumers.get(&name) {
             None => {
                 errors::CONSUMER_MISSING.ensure(request.action != Some(Action::Update))?;
-                self.create_consumer(config, context)?;
+                self.create_consumer(config, caller, context)?;
             }
             Some(existing) => {
-                self.require_use(existing.config(), context)?;
+                self.require_use(existing.config(), &existing.creator, context)?;
                 // Only a request to pause changes the pause.
                 config
                     .pause_until
                     .clone_from(&existing.config().pause_until);
+                let is_moved = config.deliver_subject != existing.config().deliver_subject;
+                let is_orphaned = config.is_push()
+                    && !context
+                        .audience
+                        .may_send(&existing.creator, &config.deliver_subject);
+                let new_creator = (is_moved || is_orphaned).then_some(caller);
                 if config != *existing.config() {
                     errors::CONSUMER_EXISTS.ensure(request.action != Some(Action::Create))?;
                     config.check_update(existing.config())?;
-                    let is_moved = config.deliver_subject != existing.config().deliver_subject;
+                    if config.to_json().len() > existing.config().to_json().len() {
+                        require_memory(context)?;
+                    }
                     errors::CONSUMER_IN_USE
                         .ensure(!is_moved || !existing.is_bound(context.audience))?;
                     self.check_work_queue(&config)?;
-                    self.reconfigure_consumer(config, context);
+                }
+                if config != *existing.config() || is_orphaned {
+                    self.reconfigure_consumer(config, new_creator, context);
                 }
             }
         }
@@ -200,15 +214,17 @@ impl Stream {
     fn create_consumer(
         &mut self,
         config: ConsumerConfig,
+        creator: Creator,
         context: RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let count_max = limit(self.config.max_consumers)
             .unwrap_or(u64::MAX)
             .min(CONSUMERS_MAX as u64);
         errors::CONSUMERS_EXHAUSTED.ensure((self.consumers.len() as u64) < count_max)?;
+        require_memory(context)?;
         self.check_work_queue(&config)?;
 
-        let consumer = Consumer::new(config, &self.config, &self.index, context.now);
+        let consumer = Consumer::new(config, creator, &self.config, &self.index, context.now);
         if consumer.is_stored() {
             self.require_checkpoint();
         }
@@ -239,10 +255,19 @@ impl Stream {
         kind.ensure(is_alone)
     }
 
-    fn reconfigure_consumer(&mut self, config: ConsumerConfig, context: RequestContext<'_>) {
+    fn reconfigure_consumer(
+        &mut self,
+        config: ConsumerConfig,
+        new_creator: Option<Creator>,
+        context: RequestContext<'_>,
+    ) {
         let Some(mut consumer) = self.consumers.take(&config.name, &mut self.outputs) else {
             return;
         };
+        if let Some(creator) = new_creator {
+            consumer.creator = creator;
+        }
+
         let old_filters = consumer.filters().clone();
         consumer.reconfigure(config, &self.config, &self.index, context.now);
         let are_filters_changed = *consumer.filters() != old_filters;
@@ -291,7 +316,7 @@ impl Stream {
         let pause_until = end.map(|end| end.to_string()).filter(|end| end != NO_TIME);
         let mut config = self.usable_consumer(name, context)?.config().clone();
         config.pause_until.clone_from(&pause_until);
-        self.reconfigure_consumer(config, context);
+        self.reconfigure_consumer(config, None, context);
 
         let left_ms = self
             .usable_consumer(name, context)?
@@ -338,4 +363,11 @@ impl Stream {
         info["reset_seq"] = start.into();
         Ok(info)
     }
+}
+
+fn require_memory(context: RequestContext<'_>) -> Result<(), ApiError> {
+    errors::CONSUMERS_EXHAUSTED.ensure_because(
+        !context.lacks_memory,
+        "the node's consumers have used up their part of nats.stream.index.bytes",
+    )
 }

@@ -1,18 +1,19 @@
 //! Builds a stream from its checkpoints and its log.
 //!
-//! Up to the checkpoints' last sequence, they say which messages are left. After it, the replay
-//! commits each message as the last leader did, with the configuration and the consumers of then.
+//! Up to the checkpoints' last sequence, they say which messages are left. The older ones of those
+//! come from summaries, and the others from the log. After it, the replay commits each message as
+//! the last leader did, with the configuration and the consumers of then.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use super::state::Stream;
 use crate::checkpoint::{
-    ConsumerPart, Header, Key, SequencePair, StoredDefinition, StoredDelivery, StoredPage,
+    ConsumerPart, Header, Key, Runs, SequencePair, StoredDefinition, StoredDelivery, StoredPage,
     StoredProgress, decode,
 };
-use crate::config::consumer::ConsumerConfig;
 use crate::config::stream::StreamConfig;
-use crate::consumer::Consumer;
+use crate::consumer::{Consumer, Definition};
 use crate::index::PAGE_LEN;
 use crate::json;
 use crate::publication::Publication;
@@ -25,7 +26,9 @@ pub struct Replay {
     stream: Stream,
     /// The configuration in the cluster's metadata, which may be newer than the stored one.
     declared: StreamConfig,
-    header: Option<Header>,
+    header: Header,
+    /// Whether the stream has a checkpoint.
+    has_header: bool,
     /// What the checkpoints have, until the replay has reached their last sequence.
     stored: Option<Stored>,
     /// Whether the log has lost messages that the checkpoints know.
@@ -35,16 +38,17 @@ pub struct Replay {
 
 #[derive(Debug, Default)]
 struct Stored {
-    pages: BTreeMap<u64, StoredPage>,
+    pages: BTreeMap<u64, Runs>,
     /// Whether damage has taken a page. The stream then keeps every message that the log has.
     lacks_pages: bool,
+    /// The summaries that the replay has not used yet.
+    summaries: BTreeMap<u64, Vec<u8>>,
     consumers: BTreeMap<String, StoredConsumer>,
 }
 
 #[derive(Debug, Default)]
 struct StoredConsumer {
-    config: ConsumerConfig,
-    created_ms: i64,
+    definition: Definition,
     progress: StoredProgress,
     deliveries: Vec<StoredDelivery>,
 }
@@ -67,10 +71,13 @@ impl StoredConsumer {
     fn read_part(&mut self, part: ConsumerPart, value: &[u8]) -> Result<(), String> {
         match part {
             ConsumerPart::Definition => {
-                let definition: StoredDefinition = decode(value)?;
-                self.config =
-                    json::parse(definition.config.as_bytes()).map_err(|error| error.description)?;
-                self.created_ms = definition.created_ms;
+                let stored: StoredDefinition = decode(value)?;
+                self.definition = Definition {
+                    config: json::parse(stored.config.as_bytes())
+                        .map_err(|error| error.description)?,
+                    created_ms: stored.created_ms,
+                    creator: stored.creator,
+                };
             }
             ConsumerPart::Progress => self.progress = decode(value)?,
             ConsumerPart::Deliveries(_) => self
@@ -85,39 +92,46 @@ impl Replay {
     /// Begins with the keys and values of a stream's checkpoints. The error is for the operator.
     pub fn new(
         declared: StreamConfig,
-        entries: &[(Vec<u8>, Vec<u8>)],
+        entries: Vec<(Vec<u8>, Vec<u8>)>,
         now: Now,
     ) -> Result<Replay, String> {
-        let mut header = None;
+        let mut header = None::<Header>;
         let mut config = declared.clone();
         let mut stored = Stored::default();
         for (key, value) in entries {
-            match postcard::from_bytes(key).map_err(|error| error.to_string())? {
-                Key::Header => header = Some(decode(value)?),
+            match postcard::from_bytes(&key).map_err(|error| error.to_string())? {
+                Key::Header => header = Some(decode(&value)?),
                 Key::Config => {
-                    config = StreamConfig::from_json(&decode::<String>(value)?)
+                    config = StreamConfig::from_json(&decode::<String>(&value)?)
                         .map_err(|error| error.description)?;
                 }
-                Key::Page(page) => _ = stored.pages.insert(page, decode(value)?),
+                Key::Page(page) => {
+                    _ = stored
+                        .pages
+                        .insert(page, decode::<StoredPage>(&value)?.into_runs())
+                }
+                Key::Summary(page) => _ = stored.summaries.insert(page, value),
                 Key::Consumer(name, part) => {
                     stored
                         .consumers
                         .entry(name.to_owned())
                         .or_default()
-                        .read_part(part, value)?;
+                        .read_part(part, &value)?;
                 }
             }
         }
 
         let runs = stored.pages.values().flatten();
         let listed_count: u64 = runs.map(|(_, len)| u64::from(*len)).sum();
-        stored.lacks_pages =
-            header.is_some_and(|header: Header| header.message_count != listed_count);
+        let has_header = header.is_some();
+        let header = header.unwrap_or_default();
+        stored.lacks_pages = has_header && header.message_count != listed_count;
 
         Ok(Replay {
             stream: Stream::new(config),
             declared,
             header,
+            has_header,
             stored: Some(stored),
             is_truncated: false,
             now,
@@ -127,25 +141,49 @@ impl Replay {
     /// The leader epoch of the last checkpoint.
     #[must_use]
     pub fn leader_epoch(&self) -> Option<i32> {
-        self.header.map(|header| header.leader_epoch)
+        self.has_header.then_some(self.header.leader_epoch)
     }
 
     /// Sets the last sequence that the log still has of [`Replay::leader_epoch`]. If it has lost
     /// messages, other ones take their sequences.
     pub fn truncate(&mut self, last_sequence: Sequence) {
-        if let Some(header) = self
-            .header
-            .as_mut()
-            .filter(|header| header.last_sequence > last_sequence)
-        {
+        let header = &mut self.header;
+        if header.last_sequence > last_sequence {
             header.last_sequence = last_sequence;
+            header.last_id = None;
+            header.summary_end = header.summary_end.min(last_sequence + 1);
             self.is_truncated = true;
         }
     }
 
+    /// Adds the messages of the next summary. After the last one, it breaks with the sequence from
+    /// which the log has to be read.
+    pub fn add_next_summary(&mut self) -> ControlFlow<Sequence> {
+        let Some(stored) = self.stored.as_mut().filter(|stored| !stored.lacks_pages) else {
+            return ControlFlow::Break(1);
+        };
+        let end = self.header.summary_end;
+        let stream = &mut self.stream;
+        let start = stream.summaries.end;
+        let next = stored.pages.range(start / PAGE_LEN..).next();
+        let Some((&page, runs)) = next.filter(|(page, _)| start.max(*page * PAGE_LEN) < end) else {
+            stream.summaries.end = end;
+            return ControlFlow::Break(end.max(1));
+        };
+
+        let runs = runs.iter().map(|&(slot, len)| {
+            let first = page * PAGE_LEN + u64::from(slot);
+            first..end.min(first + u64::from(len))
+        });
+        let summary = stored.summaries.remove(&page).unwrap_or_default();
+        let missing = stream.restore_summary(page, runs, &summary);
+        stream.summaries.end = missing.unwrap_or((page + 1) * PAGE_LEN);
+        missing.map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    }
+
     /// Adds the next committed message of the log.
     pub fn add(&mut self, sequence: Sequence, time_ms: i64, publication: &Publication<'_>) {
-        if sequence > self.header.unwrap_or_default().last_sequence {
+        if sequence > self.header.last_sequence {
             self.restore_checkpoint();
         }
         let stream = &mut self.stream;
@@ -161,13 +199,10 @@ impl Replay {
             stream
                 .index
                 .insert(sequence, &message.subject, message.facts);
-            stream
-                .expiry
-                .add(sequence, &message.subject, time_ms, message.lifetime);
+            stream.expiry.add(sequence, time_ms, message.lifetime);
         } else if stream.index.len() > 0 {
             stream.unfreed_bytes += stream.index.counted_bytes(message.facts);
         }
-        stream.last_id = message.id;
     }
 
     /// Completes the state that the checkpoints describe, unless that has happened.
@@ -175,8 +210,14 @@ impl Replay {
         let Some(stored) = self.stored.take() else {
             return;
         };
-        let header = self.header.unwrap_or_default();
+        let header = &self.header;
         let stream = &mut self.stream;
+        stream.last_id.clone_from(&header.last_id);
+        stream.unfreed_bytes = stream.unfreed_bytes.max(header.unfreed_bytes);
+        stream
+            .summaries
+            .outdated
+            .extend(stored.summaries.into_keys());
         stream
             .index
             .skip_to(header.last_sequence, header.last_time_ms);
@@ -184,7 +225,7 @@ impl Replay {
             stream.index.take_changed_pages();
         }
         for (page, runs) in stored.pages {
-            if runs != stream.stored_page(page) {
+            if runs != stream.runs_of_page(page) {
                 stream.index.mark_changed(page);
             }
         }
@@ -204,8 +245,7 @@ impl Replay {
             }
 
             let mut consumer = Consumer::restore(
-                stored.config,
-                stored.created_ms,
+                stored.definition,
                 progress,
                 &stream.config,
                 &stream.index,
@@ -223,28 +263,32 @@ impl Replay {
         }
     }
 
+    /// After the last message, removes some of those that have expired under the stored
+    /// configuration. Returns whether more have.
+    pub fn expire_some(&mut self, now: Now) -> bool {
+        self.restore_checkpoint();
+        self.stream.expire(now.wall_ms);
+        self.stream
+            .next_expiry_ms()
+            .is_some_and(|end_ms| end_ms <= now.wall_ms)
+    }
+
     /// Ends the replay of a log that begins at the sequence `first_kept`.
     #[must_use]
     pub fn finish(mut self, first_kept: Sequence) -> Stream {
-        self.restore_checkpoint();
+        // The last leader has counted what the limits have removed so far.
+        self.stream.take_dropped_count();
+        while self.expire_some(self.now) {}
+
         let mut stream = self.stream;
         stream.first_needed = first_kept;
         // An operator may have trimmed the messages after the checkpoints.
         stream.index.skip_to(first_kept - 1, 0);
-        if self.header.is_none() || self.is_truncated {
+        if !self.has_header || self.is_truncated {
             stream.require_config_stored();
         }
 
-        // What has expired under the old configuration stays removed.
-        if stream.config != self.declared {
-            while stream
-                .next_expiry_ms()
-                .is_some_and(|end_ms| end_ms <= self.now.wall_ms)
-            {
-                stream.expire(self.now.wall_ms);
-            }
-            stream.reconfigure(self.declared);
-        }
+        stream.reconfigure(self.declared);
         stream
     }
 }

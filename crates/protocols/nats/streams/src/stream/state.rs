@@ -7,10 +7,13 @@
 use std::ops::Range;
 
 use super::lifetimes::Expiry;
+use super::released::Released;
 use super::staging::{Staged, StagedMessage};
-use crate::checkpoint::{Checkpoint, Header, Key, StoredPage, Urgency};
+use super::summaries::Summaries;
+use crate::checkpoint::{Checkpoint, Header, Key, Runs, StoredPage, Urgency};
 use crate::config::limit;
 use crate::config::stream::{Discard, Retention, StreamConfig};
+use crate::consumer::Consumer;
 use crate::consumer_table::{ConsumerTable, Turn};
 use crate::filters::Filters;
 use crate::index::{MessageIndex, PAGE_LEN};
@@ -31,6 +34,7 @@ pub struct Stream {
     /// The id of the last committed message.
     pub(super) last_id: Option<Box<str>>,
     pub(super) expiry: Expiry,
+    pub(super) summaries: Summaries,
     pub(super) consumers: ConsumerTable,
     pub(super) outputs: Vec<Output>,
     pub(super) round_count: u64,
@@ -42,6 +46,9 @@ pub struct Stream {
     pub(super) first_needed: Sequence,
     /// The size of the messages that were removed from the middle of the log, and not freed.
     pub(super) unfreed_bytes: u64,
+    pub(super) released: Released,
+    /// The messages that a limit has taken from a durable consumer, since the driver has asked.
+    dropped_count: u64,
 }
 
 /// The numbers of checkpoints.
@@ -64,6 +71,7 @@ impl Stream {
             ids: MessageIds::default(),
             last_id: None,
             expiry: Expiry::default(),
+            summaries: Summaries::default(),
             consumers: ConsumerTable::default(),
             outputs: Vec::new(),
             round_count: 0,
@@ -71,6 +79,8 @@ impl Stream {
             confirmations: Vec::new(),
             first_needed: 1,
             unfreed_bytes: 0,
+            released: Released::default(),
+            dropped_count: 0,
         }
     }
 
@@ -98,6 +108,17 @@ impl Stream {
         self.index.memory_bytes() + self.ids.memory_bytes() + self.expiry.memory_bytes()
     }
 
+    /// About the memory of its consumers.
+    #[must_use]
+    pub fn consumer_memory_bytes(&self) -> usize {
+        self.consumers.memory_bytes()
+    }
+
+    /// The number of messages that a limit has taken from a durable consumer since the last call.
+    pub fn take_dropped_count(&mut self) -> u64 {
+        std::mem::take(&mut self.dropped_count)
+    }
+
     /// Follows the log, whose committed messages have the sequences `kept`, and the clock.
     pub fn advance(&mut self, kept: Range<Sequence>, now: Now) {
         while let Some(message) = self.staged.pop_before(kept.end) {
@@ -115,6 +136,9 @@ impl Stream {
         // A replay expires messages at the time of each later one. So does the leader.
         let staged_ms = self.staged.first_time_ms().unwrap_or(i64::MAX);
         self.expire(now.wall_ms.min(staged_ms));
+        let committed_end = self.index.last_sequence() + 1;
+        self.summaries
+            .advance(committed_end, self.ids.oldest_sequence(), now);
     }
 
     /// Adds a message that the replicas have, and removes those that it displaces.
@@ -127,6 +151,10 @@ impl Stream {
         } = message;
         self.expire(facts.time_ms);
         self.last_id = message.id;
+        self.expiry.unmarked.remove(&subject);
+        if let Some(&expired) = self.expiry.awaiting_marker.get(&subject) {
+            self.evict(expired);
+        }
         match message.rollup {
             Some(Rollup::All) => self.remove_all(),
             Some(Rollup::Subject) => self.trim_subject(&subject, 0),
@@ -134,8 +162,7 @@ impl Stream {
         }
 
         self.index.insert(sequence, &subject, facts);
-        self.expiry
-            .add(sequence, &subject, facts.time_ms, message.lifetime);
+        self.expiry.add(sequence, facts.time_ms, message.lifetime);
         let mut is_needed = self.config.retention != Retention::Interest;
         self.consumers.visit_matching(&subject, |consumer| {
             consumer.on_commit(sequence);
@@ -149,9 +176,7 @@ impl Stream {
         if let Some(len_max) = limit(self.config.max_msgs_per_subject) {
             self.trim_subject(&subject, len_max);
         }
-        if self.config.discard == Discard::Old {
-            self.enforce_limits();
-        }
+        self.enforce_limits();
     }
 
     /// Removes the oldest messages of a subject until `len_max` are left.
@@ -165,13 +190,26 @@ impl Stream {
         }
     }
 
-    /// Removes the oldest messages until `max_msgs` and `max_bytes` hold.
+    /// Removes the oldest messages until `max_msgs` and `max_bytes` hold, unless the stream refuses
+    /// new ones instead.
     fn enforce_limits(&mut self) {
+        if self.config.discard == Discard::New {
+            return;
+        }
+
         let len_max = limit(self.config.max_msgs).unwrap_or(u64::MAX);
         let bytes_max = limit(self.config.max_bytes).unwrap_or(u64::MAX);
         while self.index.len() > len_max || self.index.bytes() > bytes_max {
-            self.remove(self.index.first_sequence());
+            self.evict(self.index.first_sequence());
         }
+    }
+
+    /// Removes a message because of a limit, and counts it if a durable consumer still needs it.
+    pub(super) fn evict(&mut self, sequence: Sequence) {
+        if self.is_needed(sequence, Consumer::is_durable) {
+            self.dropped_count += 1;
+        }
+        self.remove(sequence);
     }
 
     /// Removes a message, if the stream has it.
@@ -179,7 +217,7 @@ impl Stream {
         let Some((subject, facts)) = self.index.remove(sequence) else {
             return;
         };
-        self.expiry.remove(sequence);
+        self.expiry.remove(sequence, &subject);
         if sequence > self.index.first_sequence() {
             self.unfreed_bytes += self.index.counted_bytes(facts);
         }
@@ -190,7 +228,7 @@ impl Stream {
 
     pub(super) fn remove_all(&mut self) {
         self.index.clear();
-        self.expiry.clear_lifetimes();
+        self.expiry = Expiry::default();
         self.consumers.visit_all(|consumer| {
             consumer.on_clear(&self.index);
             Turn::Needed
@@ -202,18 +240,22 @@ impl Stream {
         let is_kept = match self.config.retention {
             Retention::Limits => true,
             Retention::WorkQueue => false,
-            Retention::Interest => self.is_needed(sequence),
+            Retention::Interest => self.is_needed(sequence, |_| true),
         };
-        if !is_kept {
+        if !is_kept && let Some(message) = self.index.get(sequence) {
+            let subject = (self.config.max_msgs_per_subject > 1).then_some(message.subject);
+            self.released
+                .add(subject, self.index.counted_bytes(message.facts));
             self.remove(sequence);
         }
     }
 
-    fn is_needed(&mut self, sequence: Sequence) -> bool {
+    /// Whether a consumer that `counts` has yet to settle a message.
+    fn is_needed(&mut self, sequence: Sequence, counts: fn(&Consumer) -> bool) -> bool {
         let mut is_needed = false;
         if let Some(message) = self.index.get(sequence) {
             self.consumers.visit_matching(message.subject, |consumer| {
-                is_needed = is_needed || consumer.needs(sequence);
+                is_needed = is_needed || (counts(consumer) && consumer.needs(sequence));
                 Turn::Unneeded
             });
         }
@@ -246,6 +288,13 @@ impl Stream {
         let old = std::mem::replace(&mut self.config, config);
         self.require_config_stored();
 
+        // The stream may have no delete markers any more.
+        for expired in Vec::from_iter(self.expiry.awaiting_marker.values().copied()) {
+            self.remove_expired(expired);
+        }
+        if !self.has_delete_markers() {
+            self.expiry.unmarked.clear();
+        }
         if self.config.retention != old.retention {
             self.remove_without_interest(&Filters::default());
         }
@@ -285,7 +334,7 @@ impl Stream {
     /// When [`Stream::serve`] has something to do next, on the monotonic clock.
     #[must_use]
     pub fn next_work_ms(&self, now: Now) -> Option<i64> {
-        if !self.outputs.is_empty() || self.expiry.has_emptied_subjects() {
+        if !self.outputs.is_empty() {
             return Some(i64::MIN);
         }
         let window_ms = to_ms(self.config.duplicate_window);
@@ -299,6 +348,8 @@ impl Stream {
         let expiries = expiries.filter(|time_ms| *time_ms <= staged_ms);
         expiries
             .map(|time_ms| now.to_monotonic(time_ms))
+            .chain(self.expiry.next_marker_ms())
+            .chain(self.summaries.next_step_ms())
             .chain(self.consumers.next_turn_ms())
             .min()
     }
@@ -336,7 +387,10 @@ impl Stream {
     /// How soon it needs a checkpoint.
     #[must_use]
     pub fn urgency(&self) -> Urgency {
-        if self.revisions.required > self.revisions.taken || !self.confirmations.is_empty() {
+        if self.revisions.required > self.revisions.taken
+            || !self.confirmations.is_empty()
+            || self.summaries.is_due()
+        {
             Urgency::Awaited
         } else if self.consumers.has_unstored_changes() {
             Urgency::Progress
@@ -362,18 +416,23 @@ impl Stream {
     /// Takes what has changed since the last checkpoint. The driver has to store it before the next.
     pub fn checkpoint(&mut self, leader_epoch: i32, now: Now) -> Checkpoint {
         self.revisions.taken += 1;
-        let mut changes = vec![Key::Header.put(&Header {
-            leader_epoch,
-            last_sequence: self.index.last_sequence(),
-            last_time_ms: self.index.last_time_ms(),
-            message_count: self.index.len(),
-        })];
+        self.released.on_checkpoint_taken();
+
+        let mut changes = Vec::new();
         if self.revisions.with_config == self.revisions.taken {
             changes.push(Key::Config.put(&self.config.to_json()));
         }
         for page in self.index.take_changed_pages() {
-            changes.push(Key::Page(page).put_list(&self.stored_page(page)));
+            let runs = self.runs_of_page(page);
+            let message_count = runs.iter().map(|(_, len)| usize::from(*len)).sum();
+            self.summaries.on_page_changed(page, message_count);
+            changes.push(if runs.is_empty() {
+                Key::Page(page).delete()
+            } else {
+                Key::Page(page).put(&StoredPage::new(runs))
+            });
         }
+        self.write_summaries(&mut changes);
         self.consumers.write_changes(&mut changes, now);
 
         self.first_needed = self.oldest_needed();
@@ -386,6 +445,16 @@ impl Stream {
                 .map_or(end, |with_id| with_id.min(end));
             (self.index.runs_in(0..end), end)
         });
+        changes.push(Key::Header.put(&Header {
+            leader_epoch,
+            last_sequence: self.index.last_sequence(),
+            last_time_ms: self.index.last_time_ms(),
+            message_count: self.index.len(),
+            last_id: self.last_id.clone(),
+            summary_end: self.summaries.end,
+            unfreed_bytes: self.unfreed_bytes,
+        }));
+
         Checkpoint {
             revision: self.revisions.taken,
             changes,
@@ -398,9 +467,10 @@ impl Stream {
     /// The checkpoint with this revision is stored.
     pub fn on_stored(&mut self, revision: u64) {
         self.revisions.stored = revision;
+        self.released.on_checkpoint_stored();
     }
 
-    pub(super) fn stored_page(&self, page: u64) -> StoredPage {
+    pub(super) fn runs_of_page(&self, page: u64) -> Runs {
         let runs = self.index.runs_in(page * PAGE_LEN..(page + 1) * PAGE_LEN);
         let stored =
             |run: &Range<Sequence>| ((run.start % PAGE_LEN) as u16, (run.end - run.start) as u16);

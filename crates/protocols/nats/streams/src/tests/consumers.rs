@@ -295,3 +295,36 @@ fn a_stop_ends_the_pulls_and_stores_the_progress() {
     leader.stream.flush_progress();
     assert_eq!(leader.stream.urgency(), crate::Urgency::Awaited);
 }
+
+#[test]
+fn another_user_needs_the_group_of_an_ephemeral_consumer() {
+    let mut leader = Leader::with_consumer(json!({"durable_name": ""}));
+    leader.publish("a");
+    leader.checkpoint();
+    leader.fail_over();
+    leader.clients.denied.insert("C");
+
+    leader.clients.principal = "other";
+    assert_eq!(leader.fetch("C", 1), [0; 0]);
+    assert_eq!(leader.request("CONSUMER.DELETE.S.C", ""), Err(10003));
+    assert_eq!(
+        leader.put_consumer("C", json!({"durable_name": ""})),
+        Err(10003)
+    );
+
+    leader.clients.principal = "";
+    assert_eq!(leader.fetch("C", 1), [1]);
+}
+
+#[test]
+fn a_push_consumer_sends_only_while_its_creator_may() {
+    let settings = json!({"deliver_subject": "out"});
+    let mut leader = Leader::with_consumer(settings.clone());
+    leader.clients.revoked.insert("");
+    leader.publish("a");
+    assert_eq!(leader.take_sent(), NO_OUTPUTS);
+
+    leader.clients.principal = "other";
+    leader.put_consumer("C", settings).unwrap();
+    assert_eq!(leader.take_sent(), ["out #1"]);
+}

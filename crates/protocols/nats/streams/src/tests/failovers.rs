@@ -6,8 +6,11 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use serde_json::{Value, json};
 
-use super::harness::{Leader, NO_OUTPUTS, NO_SEQUENCES, SECOND, parse_config, seeded};
-use crate::{Checkpoint, Now, Replay, Sequence, Urgency};
+use super::harness::{
+    Leader, NO_OUTPUTS, NO_SEQUENCES, SECOND, START_WALL_MS, parse_config, seeded,
+};
+use crate::limits::{EXPIRIES_PER_STEP, SUMMARY_DELAY_MS};
+use crate::{Checkpoint, Now, Publication, Replay, Sequence, Urgency};
 
 /// Two removed messages of this size are worth freeing the middle of the log.
 const LARGE_PAYLOAD: usize = 40 << 20;
@@ -101,8 +104,8 @@ fn a_checkpoint_frees_the_start_and_the_middle_of_the_log() {
 
 #[test]
 fn a_checkpoint_of_a_newer_release_is_refused() {
-    let entries = [(vec![0], vec![2, 0, 0, 0])];
-    let replay = Replay::new(parse_config(json!({})).unwrap(), &entries, Now::default());
+    let entries = vec![(vec![0], vec![2, 0, 0, 0])];
+    let replay = Replay::new(parse_config(json!({})).unwrap(), entries, Now::default());
     assert!(replay.unwrap_err().contains("newer release"));
 }
 
@@ -156,6 +159,7 @@ fn step() -> impl Strategy<Value = Step> {
         10 => message.prop_map(|(subject, headers, len)| Step::Stage(subject, headers, len)),
         5 => Just(Step::Commit),
         2 => (1..900_i64).prop_map(Step::Wait),
+        2 => Just(Step::Wait(SUMMARY_DELAY_MS)),
         1 => select(LIMITS).prop_map(Step::Update),
         2 => any::<Index>().prop_map(Step::Delete),
         1 => select(PURGES).prop_map(Step::Purge),
@@ -391,4 +395,111 @@ fn a_lost_page_of_a_checkpoint_removes_no_message() {
         leader.checkpoint();
     }
     assert!(leader.checkpoints.contains_key(&page));
+}
+
+#[test]
+fn a_publish_waits_for_the_acknowledgements_that_made_room_for_it() {
+    let mut leader = Leader::new(json!({"retention": "workqueue", "max_msgs": 3}));
+    leader.put_consumer("C", json!({})).unwrap();
+    leader.publish("a a");
+    leader.fetch("C", 2);
+    leader.checkpoint();
+    leader.acknowledge("C", 2, "+ACK");
+
+    let publication = Publication {
+        subject: "a",
+        ..Publication::default()
+    };
+    assert!(
+        !leader.stream.must_await_checkpoint(&publication),
+        "it fits anyway"
+    );
+    leader.stage("a", "");
+    assert!(leader.stream.must_await_checkpoint(&publication));
+    assert_eq!(leader.stream.urgency(), Urgency::Awaited);
+
+    leader.checkpoint();
+    assert!(!leader.stream.must_await_checkpoint(&publication));
+    leader.publish("a");
+    leader.fail_over();
+    assert_eq!(leader.messages(), [1, 3, 4]);
+}
+
+#[test]
+fn no_expired_message_returns() {
+    let mut leader = Leader::new(json!({"max_age": SECOND}));
+    leader.publish(&"a ".repeat(4 * EXPIRIES_PER_STEP));
+    leader.checkpoint();
+    leader.wait(1_000);
+
+    let entries = Vec::from_iter(leader.checkpoints.clone());
+    let mut replay = Replay::new(leader.stream.config().clone(), entries, leader.now).unwrap();
+    for sequence in leader.log.keys() {
+        let publication = Publication {
+            subject: "a",
+            ..Publication::default()
+        };
+        replay.add(*sequence, START_WALL_MS, &publication);
+    }
+    assert_eq!(replay.finish(1).message_count(), 0);
+}
+
+#[test]
+fn a_page_with_many_runs_stays_small() {
+    let mut leader = Leader::new(json!({}));
+    leader.publish(&"a b b ".repeat(400));
+    leader
+        .request("STREAM.PURGE.S", json!({"filter": "a"}))
+        .unwrap();
+    let checkpoint = leader.stream.checkpoint(0, leader.now);
+    assert!(checkpoint.changes.iter().all(|change| change.size() < 140));
+
+    leader.store(checkpoint);
+    let messages = leader.messages();
+    leader.fail_over();
+    assert_eq!(leader.messages(), messages);
+}
+
+fn with_one_expiring_key() -> Leader {
+    let settings = json!({"max_age": SECOND, "subject_delete_marker_ttl": 9 * SECOND, "max_msgs": 1, "discard": "new"});
+    let mut leader = Leader::new(settings);
+    leader.publish("a");
+    leader
+}
+
+#[test]
+fn a_new_leader_writes_a_missing_delete_marker() {
+    let mut leader = with_one_expiring_key();
+    leader.now.wall_ms += 1_000;
+    leader.stream.advance(1..2, leader.now);
+    assert_eq!(leader.messages(), NO_SEQUENCES);
+
+    leader.checkpoint();
+    leader.fail_over();
+    assert_eq!(leader.messages(), [2]);
+}
+
+#[test]
+fn a_full_disk_delays_a_delete_marker_but_no_expiry() {
+    let mut leader = with_one_expiring_key();
+    leader.node.is_disk_full = true;
+    leader.wait(1_000);
+    leader.checkpoint();
+    assert!(leader.log.is_empty());
+
+    leader.node.is_disk_full = false;
+    leader.wait(100);
+    assert_eq!(leader.messages(), [2]);
+}
+
+#[test]
+fn a_new_message_replaces_an_expired_one_that_waits_for_its_marker() {
+    let mut leader = Leader::new(json!({"max_age": SECOND, "subject_delete_marker_ttl": SECOND}));
+    leader.publish("a");
+    leader.node.is_disk_full = true;
+    leader.wait(1_000);
+    leader.publish("a");
+    leader.node.is_disk_full = false;
+    leader.wait(100);
+    assert_eq!(leader.messages(), [2]);
 }

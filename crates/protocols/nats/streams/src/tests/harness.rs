@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 
 use crate::{
-    ApiError, Audience, Caller, Change, Checkpoint, Endpoint, GetRequest, Now, Output, Publication,
-    Readiness, Refusal, Replay, RequestContext, Sequence, Stream, StreamConfig,
+    ApiError, Audience, Caller, Change, Checkpoint, Creator, Endpoint, GetRequest, Now, Output,
+    Publication, Readiness, Refusal, Replay, RequestContext, Resources, Sequence, Stream,
+    StreamConfig,
 };
 
 /// A second in the API's nanoseconds.
@@ -48,6 +51,28 @@ pub struct Clients {
     pub lagging: BTreeSet<&'static str>,
     /// Subjects, and names of consumers.
     pub denied: BTreeSet<&'static str>,
+    pub principal: &'static str,
+    /// The principals that may write no deliver subject any more.
+    pub revoked: BTreeSet<&'static str>,
+}
+
+/// The leader's node. Nothing is missing unless a field says so.
+#[derive(Default)]
+pub struct Node {
+    /// The messages that only a broken bucket has.
+    pub tiered: BTreeSet<Sequence>,
+    pub lacks_memory: bool,
+    pub is_disk_full: bool,
+}
+
+impl Resources for Node {
+    fn prefetch(&mut self, _consumer: &Arc<str>, sequence: Sequence) -> bool {
+        !self.tiered.contains(&sequence)
+    }
+
+    fn lacks_memory(&self) -> bool {
+        self.lacks_memory
+    }
 }
 
 impl Audience for Clients {
@@ -68,9 +93,20 @@ impl Audience for Clients {
     fn may_receive(&self, _target: &str, _stream: &str, subject: &str) -> bool {
         !self.denied.contains(subject)
     }
+
+    fn may_send(&self, creator: &Creator, _target: &str) -> bool {
+        !self.revoked.contains(&*creator.principal)
+    }
 }
 
 impl Caller for Clients {
+    fn as_creator(&self) -> Creator {
+        Creator {
+            principal: self.principal.into(),
+            ..Creator::default()
+        }
+    }
+
     fn may_read(&self, filter: &str) -> bool {
         !self
             .denied
@@ -105,6 +141,7 @@ pub enum Published {
 pub struct Leader {
     pub stream: Stream,
     pub clients: Clients,
+    pub node: Node,
     pub now: Now,
     /// The payload size of the next messages.
     pub payload_len: usize,
@@ -125,10 +162,11 @@ impl Leader {
             ms: 1_000_000,
             wall_ms: START_WALL_MS,
         };
-        let replay = Replay::new(parse_config(settings).unwrap(), &[], now).unwrap();
+        let replay = Replay::new(parse_config(settings).unwrap(), Vec::new(), now).unwrap();
         let mut leader = Leader {
             stream: replay.finish(1),
             clients: Clients::default(),
+            node: Node::default(),
             now,
             payload_len: 10,
             outputs: Vec::new(),
@@ -162,14 +200,35 @@ impl Leader {
             {
                 return;
             }
-            if let Some((subjects, headers)) = self.stream.take_delete_markers() {
-                for subject in subjects {
-                    self.append(&subject, &headers);
+            self.append_delete_markers();
+            let outputs = self.stream.serve(&self.clients, &mut self.node, self.now);
+            self.outputs.extend(outputs);
+        }
+    }
+
+    fn append_delete_markers(&mut self) {
+        let mut markers = Vec::new();
+        self.stream
+            .append_delete_markers(self.now, |_, subjects, headers| {
+                if !self.node.is_disk_full {
+                    markers.extend(
+                        subjects
+                            .iter()
+                            .map(|subject| (subject.clone(), headers.to_vec())),
+                    );
                 }
-                self.committed_end = self.log_end;
-            }
-            self.outputs
-                .extend(self.stream.serve(&self.clients, self.now));
+                !markers.is_empty()
+            });
+
+        for (subject, headers) in markers {
+            let sequence = self.write_log(&subject, &headers);
+            let publication = Publication {
+                subject: &subject,
+                headers: &headers,
+                payload_len: self.payload_len,
+            };
+            self.stream.stage(sequence, self.now.wall_ms, &publication);
+            self.committed_end = self.log_end;
         }
     }
 
@@ -271,6 +330,7 @@ impl Leader {
                         caller: &self.clients,
                         audience: &self.clients,
                         random_name: "RANDOM",
+                        lacks_memory: self.node.lacks_memory,
                         now: self.now,
                     };
                     Some(self.stream.execute(&operation, payload, context))
@@ -410,9 +470,18 @@ impl Leader {
     pub fn fail_over(&mut self) {
         self.now.ms += 777_000;
         let entries = Vec::from_iter(self.checkpoints.clone());
-        let mut replay = Replay::new(self.stream.config().clone(), &entries, self.now).unwrap();
+        let mut replay = Replay::new(self.stream.config().clone(), entries, self.now).unwrap();
         replay.truncate(self.last_unchanged);
-        for (sequence, record) in &self.log {
+        let first_read = loop {
+            if let ControlFlow::Break(sequence) = replay.add_next_summary() {
+                break sequence;
+            }
+        };
+        for (sequence, record) in self.log.range(first_read..) {
+            assert!(
+                !self.node.tiered.contains(sequence),
+                "the replay needs the bucket for {sequence}"
+            );
             let publication = Publication {
                 subject: &record.subject,
                 headers: &record.headers,

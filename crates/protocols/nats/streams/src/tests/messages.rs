@@ -296,3 +296,25 @@ fn a_get_finds_a_message_by_sequence_subject_or_time() {
         );
     }
 }
+
+#[test]
+fn a_lower_limit_removes_nothing_from_a_stream_that_discards_new_messages() {
+    let mut leader = Leader::new(json!({"discard": "new"}));
+    leader.publish("a b c");
+    leader
+        .update(json!({"discard": "new", "max_msgs": 2}))
+        .unwrap();
+    assert_eq!(leader.messages(), [1, 2, 3]);
+    assert_eq!(leader.stage("a", ""), Rejected(10077));
+}
+
+#[test]
+fn a_full_stream_accepts_a_message_that_no_consumer_wants() {
+    let mut leader = Leader::new(json!({"retention": "interest", "discard": "new", "max_msgs": 1}));
+    leader
+        .put_consumer("C", json!({"filter_subject": "a"}))
+        .unwrap();
+    leader.publish("a b");
+    assert_eq!(leader.messages(), [1]);
+    assert_eq!(leader.stage("a", ""), Rejected(10077));
+}
