@@ -12,7 +12,7 @@ from harness.lab import PEER, Lab
 CLIENTS = environments.of("clients/jetstream", "jetstream-python")
 PACKAGE = "clients.jetstream"
 PORTABLE = [f"portable.{name}" for name in ("conditions", "key_value", "objects", "pull", "push", "raised_limits", "bad_json")]
-TOPICS = [f"topics.{name}" for name in ("example", "gaps", "kafka_writes", "kafka_is_refused", "refusals")]
+TOPICS = [f"topics.{name}" for name in ("example", "gaps", "kafka_writes", "kafka_is_refused", "refusals")] + ["views.bucket_keys"]
 # Each of these gets nodes of its own.
 ALONE = {"kills.restart": BOTH, "kills.failover": THREE, "permissions.acls": BOTH, "views.operator": BOTH}
 MARKS = {1: [], 3: ["ci"], PEER: ["go"]}
@@ -56,3 +56,11 @@ def test_alone(cluster, cleanup, check):
     else:
         cluster.start()
     play(cluster.ports["nats"], cluster, check, cleanup)
+
+
+@cases({"tiers.bucket_away": BOTH}, ci_nodes=1, ci=["tiers.bucket_away"])
+def test_tiered(binary, lab_class, nodes, work, cleanup, check):
+    lab = lab_class(work, nodes, cleanup=cleanup)
+    lab.start(load(PACKAGE, "tiers.settings")(lab))
+    play(lab.ports["nats"], lab, check, cleanup)
+    assert [line for line in lab.brokers.complaints() if "the bucket fails" not in line] == []

@@ -16,6 +16,8 @@ USERS = {
     "creator": ["--action=create --topic=@", "--read --write --subject=@.>"],
     "topic-reader": ["--read --topic=@"],
     "worker": ["--read --topic=@ --group=durable"],
+    "a-writer": ["--write --subject=@.a"],
+    "pusher": ["--read --topic=@ --group=pushed", "--write --subject=out"],
     "deleter": ["--action=delete --topic=@"],
     "half-creator": ["--action=create --topic=@", "--read --write --subject=@.>"],
     "updater": ["--action=alter-configs --topic=@", "--read --write --subject=@.>"],
@@ -56,11 +58,16 @@ async def acls(scene: Scene) -> None:
     await check(f"{name}.a", "one", refused="nobody topic-reader", allowed="subject-user")
     await scene.publish("bc")
     await check(f"{name}.a", "only", refused="subject-user", allowed="", headers={"Nats-Rollup": "all"})
+    probe = {"Nats-Expected-Last-Subject-Sequence": "0", "Nats-Expected-Last-Subject-Sequence-Subject": f"{name}.none"}
+    await check(f"{name}.a", "probe", refused="a-writer", allowed="", headers=probe)
     expect("the messages after a refused publish", await scene.stored(), [1, 2, 3])
 
     await check(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}, refused="nobody deleter", allowed="topic-reader subject-user")
     ephemeral = {"stream_name": name, "config": {"ack_policy": "none"}}
     await check(f"$JS.API.CONSUMER.CREATE.{name}", ephemeral, refused="nobody deleter half-creator", allowed="topic-reader subject-user")
+    private = {"stream_name": name, "config": {"ack_policy": "none", "inactive_threshold": 600 * 10**9}}
+    await check(f"$JS.API.CONSUMER.CREATE.{name}.private", private, refused="", allowed="topic-reader")
+    await check(f"$JS.API.CONSUMER.DELETE.{name}.private", {}, refused="subject-user worker", allowed="topic-reader")
     durable = {"stream_name": name, "config": {"durable_name": "durable", "ack_policy": "explicit"}}
     await check(f"$JS.API.CONSUMER.CREATE.{name}.durable", durable, refused="nobody topic-reader", allowed="worker")
 
@@ -79,6 +86,16 @@ async def acls(scene: Scene) -> None:
     expect("pending after another user's acknowledgement", (await scene.js.consumer_info(name, "durable")).num_ack_pending, 1)
     await message.ack_sync(PATIENCE_SECONDS)
     expect("pending after the worker's", (await scene.js.consumer_info(name, "durable")).num_ack_pending, 0)
+
+    pushed = {"stream_name": name, "config": {"durable_name": "pushed", "deliver_subject": "out"}}
+    await check(f"$JS.API.CONSUMER.CREATE.{name}.pushed", pushed, refused="worker", allowed="pusher")
+    scene.lab.walser("acl", "deny", "pusher", "--write", "--subject=out")
+    await asyncio.sleep(SPREAD_SECONDS)
+    out = await scene.connection.subscribe("out")
+    await asyncio.sleep(SPREAD_SECONDS)
+    expect("the pushes of a user who may no longer write", out.pending_msgs, 0)
+    await scene.api(f"CONSUMER.CREATE.{name}.pushed", pushed)
+    expect("the first push after another user has adopted the consumer", (await out.next_msg(PATIENCE_SECONDS)).subject, f"{name}.a")
 
     await check(f"$JS.API.STREAM.UPDATE.{name}", config | {"max_msgs": 9}, refused="nobody subject-user deleter", allowed="updater")
     await check(f"$JS.API.STREAM.MSG.DELETE.{name}", {"seq": 2, "no_erase": True}, refused="nobody worker updater", allowed="deleter")

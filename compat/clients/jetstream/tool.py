@@ -210,7 +210,9 @@ def view(scene: Scene) -> None:
 
 def bench(scene: Scene) -> None:
     options = "--stream=NAME --no-progress"
-    nats(scene, f"bench js pub sync NAME --create --replicas=REPLICAS --maxbytes=10MB --msgs=20 {options}")
+    # `--create` would ask for atomic batches, which Walser refuses.
+    nats(scene, "stream add NAME --subjects=NAME --replicas=REPLICAS --defaults")
+    nats(scene, f"bench js pub sync NAME --msgs=20 {options}")
     nats(scene, f"bench js pub async NAME --msgs=980 {options}")
     expect("the messages", stored(scene), 1000)
 

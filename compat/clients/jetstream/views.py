@@ -65,3 +65,21 @@ async def operator(scene: Scene) -> None:
     for command in (["delete", name], ["trim", name, "--before=4"]):
         preview = lab.run("topic", *command, "--dry-run").stderr
         expect(f"whether the preview {preview!r} counts the worker's messages", line in preview, True)
+
+
+async def bucket_keys(scene: Scene) -> None:
+    """The HTTP API lists the keys of a bucket by prefix and in pages, at any node."""
+    bucket = await scene.js.create_key_value(bucket=scene.name, replicas=len(scene.ports))
+    for key, value in [("a.1", b"old"), ("a.1", b"new"), ("a.2", b"x" * 300), ("a.3", b""), ("b", b"other")]:
+        await bucket.put(key, value)
+    await bucket.delete("a.3")
+
+    def page(node: str, query: str) -> tuple[list[tuple[str, int, str, int, bool]], str | None]:
+        with urlopen(f"http://{node}/api/v1/buckets/{scene.name}/keys?prefix=a.&{query}") as response:
+            found = json.load(response)
+        return [(it["key"], it["revision"], it["preview"], it["bytes"], it["deleted"]) for it in found["items"]], found["next"]
+
+    for node in scene.lab.http:
+        expect("the first page", await asyncio.to_thread(page, node, "limit=2"),
+               ([("a.1", 2, "new", 3, False), ("a.2", 3, "x" * 256, 300, False)], "a.3"))
+        expect("the last page", await asyncio.to_thread(page, node, "cursor=a.3"), ([("a.3", 6, "", 0, True)], None))

@@ -59,6 +59,9 @@ class Generator:
         headers |= self.sometimes(0.05, **{"Nats-Rollup": choice(("sub", "sub", "all"))})
         # A publish has at most one condition, because no rule says which of two errors a server reports.
         condition = choice(("sequence", "subject_sequence", "subject_absent", "id", "stream")) if self.random.random() < 0.35 else ""
+        # One nats-server checks a sequence before the id, and a cluster after it. Walser does as a cluster does.
+        if "sequence" in condition or condition == "subject_absent":
+            headers.pop("Nats-Msg-Id", None)
         return {"subject": choice(SUBJECTS), "size": choice((0, 10, 10, 10, 10, 400)), "headers": headers, "condition": condition,
                 "error": choice((0, 0, 0, 1))}
 
@@ -84,6 +87,9 @@ class Generator:
         policies: list[Arguments] = [{"ack_policy": "all"}, {"ack_policy": "none"}, {"deliver_policy": "new"},
                                      {"deliver_policy": "last"}, {"deliver_policy": "last_per_subject"},
                                      {"deliver_policy": "by_start_sequence", "opt_start_seq": self.random.randint(1, 10)}]
+        # nats-server keeps a message for a consumer that starts after it.
+        if self.retention == "interest":
+            policies.pop()
         config |= self.sometimes(0.2 if self.retention == "workqueue" else 0.6, **choice(policies))
         return {"name": choice(CONSUMERS), "subject": choice(FILTERS), "config": config}
 

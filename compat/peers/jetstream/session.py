@@ -91,9 +91,15 @@ class Session:
     def state(self) -> Arguments:
         """What the stream and its consumers report. Reading it changes nothing."""
         info = self._api("STREAM.INFO", {"subjects_filter": ">", "deleted_details": True})
-        state = {"stream": reduced(info.get("state", info), *STATE_FIELDS)}
+        stream = info.get("state", info)
+        # nats-server lists the sequence 0 as deleted while a stream has never had a message.
+        if stream.get("deleted") == [0]:
+            del stream["deleted"], stream["num_deleted"]
+        state = {"stream": reduced(stream, *STATE_FIELDS)}
         for name in self.consumers:
-            state[name] = reduced(self._api("CONSUMER.INFO", consumer=name), "num_pending", "num_ack_pending")
+            # nats-server takes the removal of a delivered message for an acknowledgement of all before it.
+            counts = ["num_pending"] if self.consumers[name] == "all" else ["num_pending", "num_ack_pending"]
+            state[name] = reduced(self._api("CONSUMER.INFO", consumer=name), *counts)
         return state
 
     def create(self, config: Arguments) -> Arguments:
@@ -102,7 +108,10 @@ class Session:
         return reduced(answer.get("config", answer), *self.config, "duplicate_window", "max_bytes", "max_consumers", "num_replicas")
 
     def update(self, limits: Arguments) -> Arguments:
-        answer = self._api("STREAM.UPDATE", self.config | limits)
+        # If both limits fall at once, nats-server applies `max_msgs` first, and so removes more messages than Walser.
+        self._api("STREAM.UPDATE", self.config | {name: limits[name] for name in ("max_msgs", "discard")} | {"discard_new_per_subject": False})
+        self.config |= limits
+        answer = self._api("STREAM.UPDATE", self.config)
         return reduced(answer.get("config", answer), *limits)
 
     def destroy(self) -> Arguments:
@@ -118,6 +127,9 @@ class Session:
             "id": {"Nats-Expected-Last-Msg-Id": "unknown" if error or not self.last_id else self.last_id},
             "stream": {"Nats-Expected-Stream": "unknown" if error else self.stream},
         }
+        # nats-server applies `max_msgs` before a rollup has made room.
+        if self.config.get("max_msgs", -1) > 0:
+            headers = {name: value for name, value in headers.items() if name != "Nats-Rollup"}
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers | conditions[condition]).items())
         block = f"NATS/1.0\r\n{lines}\r\n".encode() if lines else b""
         answer = self._json(f"{self.stream}.{subject}", str(next(self.bodies)).ljust(size, ".")[:size].encode(), block)
@@ -143,6 +155,9 @@ class Session:
 
     def purge(self, subject: str = "", keep: int = 0, back: int | None = None) -> Arguments:
         request = self._get_request(back, {"filter": subject} if subject else {}) | ({"keep": keep} if keep else {})
+        # After a partial purge, nats-server's consumers go on counting some of the purged messages.
+        for name in list(self.consumers) if request else ():
+            self.delete_consumer(name)
         return reduced(self._api("STREAM.PURGE", request), "success", "purged")
 
     def add_consumer(self, name: str, subject: str, config: Arguments) -> Arguments | None:

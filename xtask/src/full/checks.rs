@@ -261,9 +261,9 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "jetstream",
-        description: "JetStream with nats-py and Kafka's clients, also under kills and ACLs",
+        description: "JetStream with nats-py, nats.js, async-nats, the nats tool and Kafka's clients, also under kills and ACLs",
         required_programs: &[&PYTHON],
-        run: || pytest::full("clients/test_jetstream.py"),
+        run: || pytest::full("clients/test_jetstream.py clients/test_jetstream_clients.py"),
     },
     &Step {
         name: "jetstream-go",
@@ -333,9 +333,15 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "sim",
-        description: "a whole cluster under simulated faults, one seed after another for ten minutes",
+        description: "a whole cluster under simulated faults: each seed of sim/seeds.txt twice, and others for ten minutes",
         required_programs: &[],
-        run: || crate::sim::run(&split_args("--minutes 10")),
+        run: || {
+            ensure!(
+                crate::sim::run(&[])? == ExitCode::SUCCESS,
+                "a seed of sim/seeds.txt fails"
+            );
+            crate::sim::run(&split_args("--minutes 10"))
+        },
     },
     &Step {
         name: "pairs",
