@@ -12,9 +12,10 @@ from harness.lab import PEER, Lab
 CLIENTS = environments.of("clients/jetstream", "jetstream-python")
 PACKAGE = "clients.jetstream"
 PORTABLE = [f"portable.{name}" for name in ("conditions", "key_value", "objects", "pull", "push", "raised_limits", "bad_json")]
-TOPICS = [f"topics.{name}" for name in ("example", "gaps", "kafka_writes", "kafka_is_refused", "refusals")] + ["views.bucket_keys"]
+TOPICS = [f"topics.{name}" for name in ("example", "gaps", "kafka_writes", "kafka_is_refused", "refusals")] + ["views.bucket_keys", "views.changed_topic"]
 # Each of these gets nodes of its own.
-ALONE = {"kills.restart": BOTH, "kills.failover": THREE, "permissions.acls": BOTH, "views.operator": BOTH}
+ALONE = {"kills.restart": BOTH, "kills.failover": THREE, "permissions.acls": BOTH, "views.operator": BOTH,
+         "views.full_index": BOTH}
 MARKS = {1: [], 3: ["ci"], PEER: ["go"]}
 
 

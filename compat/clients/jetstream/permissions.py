@@ -17,6 +17,7 @@ USERS = {
     "topic-reader": ["--read --topic=@"],
     "worker": ["--read --topic=@ --group=durable"],
     "a-writer": ["--write --subject=@.a"],
+    "half-user": ["--read --write --topic=@"],
     "pusher": ["--read --topic=@ --group=pushed", "--write --subject=out"],
     "deleter": ["--action=delete --topic=@"],
     "half-creator": ["--action=create --topic=@", "--read --write --subject=@.>"],
@@ -44,6 +45,7 @@ async def acls(scene: Scene) -> None:
         for rule in rules:
             scene.lab.walser("acl", "allow", user, *rule.replace("@", name).split())
     scene.lab.walser("acl", "deny", "half-creator", "--read", f"--subject={name}.secret")
+    scene.lab.walser("acl", "deny", "half-user", "--read", "--write", f"--subject={name}.secret")
     await asyncio.sleep(SPREAD_SECONDS)
     connections = {user: await scene.connect(user) for user in USERS}
 
@@ -62,7 +64,10 @@ async def acls(scene: Scene) -> None:
     await check(f"{name}.a", "probe", refused="a-writer", allowed="", headers=probe)
     expect("the messages after a refused publish", await scene.stored(), [1, 2, 3])
 
-    await check(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}, refused="nobody deleter", allowed="topic-reader subject-user")
+    await check(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}, refused="nobody deleter", allowed="topic-reader subject-user half-user")
+    for action in ("read", "write"):
+        verdict = await asyncio.to_thread(scene.lab.run, "acl", "test", "half-user", action, name)
+        expect(f"whether a denied subject closes the topic for {action}: {verdict.stdout}", f"{name}.secret" in verdict.stdout, True)
     ephemeral = {"stream_name": name, "config": {"ack_policy": "none"}}
     await check(f"$JS.API.CONSUMER.CREATE.{name}", ephemeral, refused="nobody deleter half-creator", allowed="topic-reader subject-user")
     private = {"stream_name": name, "config": {"ack_policy": "none", "inactive_threshold": 600 * 10**9}}

@@ -10,8 +10,8 @@ from urllib.request import urlopen
 
 from nats.js.api import AckPolicy
 
-from clients.jetstream.scene import Scene, fetch
-from harness.lab import PATIENCE_SECONDS, expect, until
+from clients.jetstream.scene import Scene, error_code, fetch
+from harness.lab import PATIENCE_SECONDS, SPREAD_SECONDS, expect, until
 
 
 async def expect_soon(what: str, probe: Callable[[], object], wanted: object) -> None:
@@ -48,6 +48,9 @@ async def operator(scene: Scene) -> None:
         rows = json.load(response)["items"]
     expect("the oldest messages over HTTP", [began_ms < row["oldest"] < time.time() * 1000 for row in rows], [True] * 3)
 
+    for consumer, offsets in {"worker": [2, 3], "audit": [3]}.items():
+        expect(f"the peek at {consumer}", [it["offset"] for it in lab.walser("backlog", f"--peek={consumer}")["items"]], offsets)
+
     events = [trace(token, "worker") for token in "abcd"]
     expect("the worker's events", [(event["event"], event["attempt"]) for event in events],
            [("done", None), ("done", 1), ("held", 1), ("waiting", None)])
@@ -65,6 +68,41 @@ async def operator(scene: Scene) -> None:
     for command in (["delete", name], ["trim", name, "--before=4"]):
         preview = lab.run("topic", *command, "--dry-run").stderr
         expect(f"whether the preview {preview!r} counts the worker's messages", line in preview, True)
+
+
+async def changed_topic(scene: Scene) -> None:
+    """A trim obeys `deny_purge`. The stream reports the replicas that its topic has, and an update restores them."""
+    lab, name, count = scene.lab, scene.name, len(scene.ports)
+    config = (await scene.add_stream(deny_purge=True)).config
+    await scene.publish("ab")
+    trim = await asyncio.to_thread(lab.run, "topic", "trim", name, "--before=1", "--yes")
+    expect(f"the refused trim: {trim.stderr}", (trim.returncode > 0, await scene.stored()), (True, [1, 2]))
+
+    def replicas() -> int:
+        return len(lab.walser("topic", "describe", name)[0]["partitions"][0]["replicas"])
+
+    await asyncio.to_thread(lab.walser, "topic", "alter", name, "--replication-factor=1")
+    await expect_soon("the topic's replicas", replicas, 1)
+    await asyncio.sleep(SPREAD_SECONDS)
+    expect("the stream's replicas", (await scene.js.stream_info(name)).config.num_replicas, 1)
+    await scene.js.update_stream(config)
+    await expect_soon("the topic's replicas after an update", replicas, count)
+
+
+async def full_index(scene: Scene) -> None:
+    """A node without memory for its indexes says so in its health, and still lets a key be purged."""
+    lab = scene.lab
+    lab.walser("config", "set", "nats.stream.index.bytes=1048576", "--yes")
+    bucket = await scene.js.create_key_value(bucket=scene.name)
+    codes = [await error_code(bucket.put(f"{number}{'k' * 3000}", b"")) for number in range(400)]
+    expect("the first and the last put", (codes[0], codes[-1]), (None, 10077))
+    expect("the purge of a key", await error_code(bucket.purge(f"0{'k' * 3000}")), None)
+
+    def findings() -> list[str]:
+        with urlopen(f"http://{lab.http[0]}/api/v1/health") as response:
+            return [it["id"] for it in json.load(response)["findings"] if "nats.stream.index.bytes" in it["summary"]]
+
+    await expect_soon("the findings", findings, ["memory_exhausted"])
 
 
 async def bucket_keys(scene: Scene) -> None:

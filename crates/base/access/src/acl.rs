@@ -671,20 +671,19 @@ impl Acls {
         self.has_nats_pattern(|pattern| subjects::overlap(pattern, filter))
     }
 
-    /// Whether a NATS ACL denies a principal an action on any subject that a filter selects.
+    /// A NATS ACL that denies a principal an action on any subject that a filter selects.
     #[must_use]
-    pub fn denies_part_of_nats_filter(
+    pub fn find_denial_within_nats_filter(
         &self,
         principal: &str,
         address: IpAddr,
         action: Action,
         filter: &str,
-    ) -> bool {
+    ) -> Option<&Acl> {
         let overlaps =
             |pattern: &str| subjects::overlap(&pattern.replace("%u", user_of(principal)), filter);
         let denies = |acl: &Acl| !acl.allows && acl.nats_filter().is_some_and(overlaps);
         self.find_deciding_mqtt_or_nats(principal, address, action, denies)
-            .is_some()
     }
 
     /// Whether the filter of any NATS ACL passes a test. A user's name counts as a wildcard.

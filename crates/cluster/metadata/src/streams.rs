@@ -24,7 +24,7 @@ pub struct StreamDeclaration {
     pub topic: TopicId,
     /// The filters of the subjects that it stores.
     pub subjects: Vec<String>,
-    /// Its configuration as JSON. Only the protocol reads it.
+    /// Its configuration as JSON. Only the protocol reads it, except for `deny_purge`.
     pub config: String,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: i64,

@@ -67,6 +67,11 @@ pub trait Inspect: Send + Sync {
         None
     }
 
+    /// The settings whose memory this node has used up, so that it refuses clients.
+    fn exhausted_memory_settings(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// The names of its mirrors that keep failing to copy a partition of this node.
     fn stalled_mirrors(&self) -> Vec<String> {
         Vec::new()

@@ -64,6 +64,9 @@ pub enum OffsetError {
     /// The topic's `cleanup.policy` does not include `delete`.
     #[error("records of a topic whose cleanup.policy does not delete cannot be deleted")]
     NotDeletable,
+    /// The topic is that of a stream which keeps its messages.
+    #[error("records of a stream with deny_purge cannot be deleted")]
+    Protected,
     /// The topic is read-only.
     #[error("records of a mirror cannot be deleted before it is promoted")]
     Mirrored,

@@ -208,11 +208,12 @@ impl HasErrorCode for OffsetError {
             OffsetError::Log(error) => error.error_code(),
             OffsetError::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            // The records must stay: `cleanup.policy` lacks `delete`, the topic is a read-only
-            // mirror, or delayed records still await delivery.
-            OffsetError::NotDeletable | OffsetError::Mirrored | OffsetError::Undelivered { .. } => {
-                ErrorCode::PolicyViolation
-            }
+            // The records must stay: `cleanup.policy` lacks `delete`, the topic is a protected stream or a
+            // read-only mirror, or delayed records still await delivery.
+            OffsetError::NotDeletable
+            | OffsetError::Protected
+            | OffsetError::Mirrored
+            | OffsetError::Undelivered { .. } => ErrorCode::PolicyViolation,
         }
     }
 }

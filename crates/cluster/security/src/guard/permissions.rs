@@ -201,11 +201,37 @@ fn find_deciding_acl<'a>(
 }
 
 impl SecurityGuard {
+    /// Like [`SecurityGuard::decide_without_subjects`], for a client that uses a resource as a whole.
+    /// So a denial of one subject of a stream closes the stream's topic.
+    fn decide<'a>(
+        &self,
+        acls: &'a Acls,
+        client @ (principal, address): (&str, IpAddr),
+        action: Action,
+        resource: Resource<'_>,
+    ) -> AclOrDefault<'a> {
+        let decision = self.decide_without_subjects(acls, client, action, resource);
+        let uses_records =
+            resource.kind == ResourceKind::Topic && matches!(action, Action::Read | Action::Write);
+        if !uses_records || is_final(&decision) || !acls.has_denials(principal) {
+            return decision;
+        }
+
+        let image = self.image.load();
+        let stream = image.streams().get(resource.name);
+        let mut subjects = stream.into_iter().flat_map(|stream| &stream.subjects);
+        subjects
+            .find_map(|subject| {
+                acls.find_denial_within_nats_filter(principal, address, action, subject)
+            })
+            .map_or(decision, Ok)
+    }
+
     /// Decides whether `client`, a principal and its address, may do `action` on `resource`. The
     /// ACLs decide, but a topic that stores an AMQP queue can also be closed to other protocols.
     ///
     /// Returns the deciding ACL. `Err` is no failure: it has the decision when no ACL makes it.
-    fn decide<'a>(
+    fn decide_without_subjects<'a>(
         &self,
         acls: &'a Acls,
         client: (&str, IpAddr),
@@ -277,14 +303,15 @@ impl SecurityGuard {
         action: Action,
         (filter, log_topic): (&str, &str),
     ) -> AclOrDefault<'a> {
-        let topic_decision = match self.decide(acls, client, action, Resource::topic(log_topic)) {
-            topic_decision if is_final(&topic_decision) => return topic_decision,
-            // `allow.everyone.if.no.acl.found` must not open a subject that has ACLs.
-            Err(AccessDecision::AllowedWithoutAcl) if acls.any_covers_nats_filter(filter) => {
-                Err(AccessDecision::NoAllowingAcl)
-            }
-            topic_decision => topic_decision,
-        };
+        let topic_decision =
+            match self.decide_without_subjects(acls, client, action, Resource::topic(log_topic)) {
+                topic_decision if is_final(&topic_decision) => return topic_decision,
+                // `allow.everyone.if.no.acl.found` must not open a subject that has ACLs.
+                Err(AccessDecision::AllowedWithoutAcl) if acls.any_covers_nats_filter(filter) => {
+                    Err(AccessDecision::NoAllowingAcl)
+                }
+                topic_decision => topic_decision,
+            };
         acls.find_deciding_nats(principal, address, action, filter)
             .map_or(topic_decision, Ok)
     }
@@ -325,7 +352,10 @@ impl SecurityGuard {
             Err(AccessDecision::AllowedWithoutAcl) => !acls.any_overlaps_nats_filter(filter),
             Err(decision) => decision.is_allowed(),
             Ok(acl) => {
-                acl.allows && !acls.denies_part_of_nats_filter(principal, address, action, filter)
+                acl.allows
+                    && acls
+                        .find_denial_within_nats_filter(principal, address, action, filter)
+                        .is_none()
             }
         }
     }

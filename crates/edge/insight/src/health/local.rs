@@ -1,5 +1,6 @@
 //! What only one node knows about the cluster's health.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
@@ -11,7 +12,7 @@ use super::outdated;
 use super::problems::*;
 use super::report::NodeReport;
 use crate::groups::GroupInspection;
-use crate::inspector::Inspector;
+use crate::inspector::{Inspect, Inspector};
 use crate::limits::SCRAPE_WAIT;
 use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes_with_timeout};
 
@@ -38,6 +39,7 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
             .into_iter()
             .map(Finding::from),
     );
+    findings.extend(check_memory_limits(client, &protocols));
     NodeReport {
         node: client.node().id,
         findings,
@@ -148,6 +150,19 @@ fn check_stalled_work(client: &InternalClient) -> Vec<Finding> {
         let summary =
             format!("Node {node} cannot write the dead letters of group {group}: {error}.");
         findings.add(DEAD_LETTERS_FAIL, summary);
+    }
+    findings.all
+}
+
+fn check_memory_limits(client: &InternalClient, protocols: &[Arc<dyn Inspect>]) -> Vec<Finding> {
+    let node = client.node().id;
+    let mut findings = Findings::default();
+    for setting in protocols
+        .iter()
+        .flat_map(|protocol| protocol.exhausted_memory_settings())
+    {
+        let summary = format!("Node {node} refuses clients, because it has used up {setting}.");
+        findings.add(MEMORY_EXHAUSTED, summary);
     }
     findings.all
 }

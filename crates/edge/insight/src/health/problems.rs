@@ -142,6 +142,12 @@ pub(super) const RESTORE_UNFINISHED: ProblemKind = ProblemKind {
     fix: "If its command has ended, run that again, or give the restore up.",
     command: MIRROR_STATUS_COMMAND,
 };
+pub(super) const MEMORY_EXHAUSTED: ProblemKind = ProblemKind {
+    id: "memory_exhausted",
+    severity: Warning,
+    fix: "Raise that setting, or delete what is no longer needed.",
+    command: Some("walser message drops"),
+};
 pub(super) const CLIENT_OUTDATED: ProblemKind = ProblemKind {
     id: "client_outdated",
     severity: Warning,

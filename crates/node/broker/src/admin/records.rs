@@ -49,7 +49,7 @@ impl DeleteRecords {
     }
 
     /// Trims this node's replicas, and waits for the disk. A dry run checks only the leadership and
-    /// the topic's `cleanup.policy`.
+    /// whether the topic allows it.
     fn trim_here(
         self,
         replicas: &Replicas,
@@ -61,11 +61,15 @@ impl DeleteRecords {
             return Err(PartitionError::Internal);
         }
 
+        let is_protected = denies_purge(replicas, &self.topic);
         let trim = |(index, new_start)| {
             let partition = topic.leader_partition(index)?;
             let cleanup = topic.config().log.cleanup;
             if cleanup.compact && !cleanup.delete {
                 return Err(OffsetError::NotDeletable);
+            }
+            if is_protected {
+                return Err(OffsetError::Protected);
             }
             if !matches!(mode, SubmitMode::ValidateOnly) {
                 // The service for delayed delivery goes first, as it may object to deleting records
@@ -76,6 +80,15 @@ impl DeleteRecords {
         };
         Ok(self.new_starts.into_iter().map(trim).collect())
     }
+}
+
+/// Whether a topic is that of a JetStream stream which refuses purges, as a sealed one does too.
+fn denies_purge(replicas: &Replicas, topic: &str) -> bool {
+    let image = replicas.node.image();
+    image.streams().get(topic).is_some_and(|stream| {
+        serde_json::from_str::<serde_json::Value>(&stream.config)
+            .is_ok_and(|config| config["deny_purge"] == true)
+    })
 }
 
 impl AdminOperation for DeleteRecords {

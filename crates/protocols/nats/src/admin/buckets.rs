@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::NatsAgent;
 use crate::driver::jetstream::keys::{ListLastMessages, Preview};
-use crate::limits::API_TIMEOUT;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -64,11 +63,7 @@ pub(super) async fn keys(
         first: format!("{root}{}", query.cursor),
         len_max: page_limit(query.limit, 100)?,
     };
-    let link = &agent.router.internal_client.router;
-    let partition = (stream.into(), 0);
-    let listed = link
-        .call_leader(&partition, &request, link.deadlines_after(API_TIMEOUT))
-        .await?;
+    let listed = agent.router.list_last_messages(&stream, &request).await?;
 
     let key_of = |subject: &str| subject.get(root.len()..).unwrap_or_default().to_owned();
     let describe = |preview: Preview| BucketKey {

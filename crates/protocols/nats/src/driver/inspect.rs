@@ -9,11 +9,12 @@ use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway, Kind, Result};
 use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
-    DeliveryStatus, Inspect, Inspector, MessageLocation, Question, ReaderBacklog,
-    RequiredPermission, RouteOutcome, RoutePlan, RouteStep,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Question, ReaderBacklog, ReaderProgress,
+    RecordFilter, RequiredPermission, RouteOutcome, RoutePlan, RouteStep,
 };
 use subjects::service::Mode;
 
+use crate::driver::jetstream::inspection::consumer_filter;
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::needs_no_read_permission;
 use crate::driver::shards::HostedActors;
@@ -76,6 +77,26 @@ impl Inspect for SubjectInspector {
             let consumers = self.0.jetstream_backlogs(includes_all).await;
             services.into_values().chain(consumers).collect()
         })
+    }
+
+    fn reader_progress<'a>(
+        &'a self,
+        _: &'a Inspector,
+        name: &'a str,
+    ) -> BoxFuture<'a, Vec<ReaderProgress>> {
+        Box::pin(async move { self.0.jetstream_progress(name) })
+    }
+
+    fn record_filter<'a>(&self, progress: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
+        consumer_filter(progress)
+    }
+
+    fn exhausted_memory_settings(&self) -> Vec<&'static str> {
+        Vec::from_iter(
+            self.0
+                .lacks_stream_memory()
+                .then_some("nats.stream.index.bytes"),
+        )
     }
 
     fn delivery_statuses<'a>(

@@ -14,7 +14,7 @@ mod deliveries;
 mod get_cache;
 mod hosted;
 mod hosting;
-mod inspection;
+pub(crate) mod inspection;
 pub(crate) mod keys;
 mod loading;
 mod offsets;

@@ -28,7 +28,9 @@ mod time;
 pub use checkpoint::{Change, Checkpoint, Urgency};
 pub use config::consumer::ConsumerConfig;
 pub use config::stream::{Compression, Storage, StreamConfig};
-pub use consumer::inspection::{ConsumerBacklog, ConsumerSummary, MessageState, MessageStatus};
+pub use consumer::inspection::{
+    ConsumerBacklog, ConsumerPosition, ConsumerSummary, MessageState, MessageStatus,
+};
 pub use creator::Creator;
 pub use endpoint::{ConsumerOperation, Endpoint, StreamOperation};
 pub use errors::ApiError;

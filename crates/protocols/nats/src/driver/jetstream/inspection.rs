@@ -5,14 +5,19 @@
 
 use std::sync::Arc;
 
-use insight::{DeliveryState, DeliveryStatus, MessageLocation, ReaderBacklog, RequiredPermission};
+use gateway::PartitionId;
+use insight::{
+    DeliveryState, DeliveryStatus, MessageLocation, Progress, ReaderBacklog, ReaderProgress,
+    RecordFilter, RequiredPermission,
+};
 use records::Offset;
 use streams::{ConsumerBacklog, ConsumerSummary, MessageState, MessageStatus};
 
 use super::hosted::HostedStream;
-use super::offsets::sequence_of;
+use super::offsets::{offset_of, sequence_of};
 use crate::driver::router::SubjectRouter;
 use crate::metrics::{StreamHost, StreamTotals};
+use crate::record::StreamRecord;
 
 const BACKLOG_KIND: &str = "jetstream";
 
@@ -55,6 +60,40 @@ impl SubjectRouter {
         readers
     }
 
+    /// How far the consumers with this name have come.
+    pub(crate) fn jetstream_progress(&self, name: &str) -> Vec<ReaderProgress> {
+        let image = self.node().image();
+        let progress_in = |hosted: Arc<HostedStream>| {
+            let position = hosted
+                .update(|state, _| state.stream.position_of(name, self))
+                .ok()??;
+            let unacked = position
+                .unacked
+                .iter()
+                .map(|sequence| offset_of(*sequence).0);
+            Some(ReaderProgress {
+                reader: to_reader(hosted.name(), &position.consumer),
+                partition: PartitionId::of(image.topic_by_id(hosted.topic())?, 0),
+                progress: Progress::Cursor(offset_of(position.next).0, unacked.collect()),
+                filter_terms: position.filters,
+            })
+        };
+        self.current_streams()
+            .into_iter()
+            .filter_map(progress_in)
+            .collect()
+    }
+
+    /// Whether the streams of this node, or their consumers, have used up their memory.
+    pub(crate) fn lacks_stream_memory(&self) -> bool {
+        // All streams of a node share the limits.
+        let hosted = self.jetstream.hosted.read();
+        hosted
+            .values()
+            .next()
+            .is_some_and(|hosted| hosted.lacks_memory() || hosted.consumers_lack_memory())
+    }
+
     /// The state of a message for each consumer of its stream, if this node leads that.
     pub(crate) fn jetstream_statuses(&self, location: &MessageLocation) -> Vec<DeliveryStatus> {
         let topic = location.partition.topic_id();
@@ -86,6 +125,22 @@ impl SubjectRouter {
             .map(|status| to_delivery_status(hosted.name(), status))
             .collect()
     }
+}
+
+/// Selects the records of a consumer. `None` if the reader is no consumer of JetStream.
+pub(crate) fn consumer_filter(progress: &ReaderProgress) -> Option<RecordFilter<'_>> {
+    let backlog = &progress.reader.backlog;
+    let stream = backlog
+        .topic
+        .as_deref()
+        .filter(|_| backlog.kind == BACKLOG_KIND)?;
+    Some(Box::new(move |record| {
+        let subject = StreamRecord::new(stream, record).subject;
+        progress
+            .filter_terms
+            .iter()
+            .any(|filter| subjects::covers(filter, subject))
+    }))
 }
 
 impl StreamHost for SubjectRouter {

@@ -11,6 +11,7 @@ use subjects::headers;
 
 use super::requests::{Get, GetOutcome, StoredMessage};
 use crate::driver::router::SubjectRouter;
+use crate::limits::API_TIMEOUT;
 
 /// What a listing has of each payload.
 const PREVIEW_BYTES_MAX: usize = 256;
@@ -61,6 +62,18 @@ impl From<StoredMessage> for Preview {
 }
 
 impl SubjectRouter {
+    /// Asks the leader of a stream. The caller checks the permissions.
+    pub(crate) async fn list_last_messages(
+        &self,
+        stream: &str,
+        request: &ListLastMessages,
+    ) -> Result<LastMessages> {
+        let link = &self.internal_client.router;
+        let partition = (stream.into(), 0);
+        link.call_leader(&partition, request, link.deadlines_after(API_TIMEOUT))
+            .await
+    }
+
     pub(super) async fn serve_last_messages(
         self: Arc<Self>,
         request: ListLastMessages,

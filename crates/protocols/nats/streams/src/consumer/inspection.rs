@@ -32,6 +32,19 @@ pub struct ConsumerBacklog {
     pub oldest_ms: Option<i64>,
 }
 
+/// The messages that a consumer has not finished, for a scan of the log.
+#[derive(Clone, Debug)]
+pub struct ConsumerPosition {
+    /// The consumer.
+    pub consumer: ConsumerSummary,
+    /// The delivered ones.
+    pub unacked: Vec<Sequence>,
+    /// The others are those from this sequence on that `filters` select.
+    pub next: Sequence,
+    /// Its filters, or `>`.
+    pub filters: Vec<String>,
+}
+
 /// How far one consumer has got with a message.
 #[derive(Clone, Debug)]
 pub struct MessageStatus {
@@ -88,6 +101,15 @@ impl Consumer {
             waiting: self.cursor.pending() + due_count,
             in_flight: self.unacked.len() as u64 - due_count,
             oldest_ms: oldest.map(|message| message.facts.time_ms),
+        }
+    }
+
+    pub fn position(&self, audience: &dyn Audience) -> ConsumerPosition {
+        ConsumerPosition {
+            consumer: self.summary(audience),
+            unacked: self.unacked.open_sequences().collect(),
+            next: self.cursor.next(),
+            filters: self.filters().iter().map(str::to_owned).collect(),
         }
     }
 

@@ -60,6 +60,10 @@ impl Unacked {
             .map_or(0, |delivery| delivery.count)
     }
 
+    pub fn open_sequences(&self) -> impl Iterator<Item = Sequence> {
+        self.open.keys().copied()
+    }
+
     /// The oldest open message.
     pub fn first(&self) -> Option<SequencePair> {
         let (&stream_seq, delivery) = self.open.first_key_value()?;
@@ -128,7 +132,7 @@ impl Unacked {
 
     /// Makes all open messages due.
     pub fn release_all(&mut self, now: Now) {
-        for sequence in Vec::from_iter(self.open.keys().copied()) {
+        for sequence in Vec::from_iter(self.open_sequences()) {
             self.reschedule(sequence, now.ms);
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::state::Stream;
-use crate::consumer::inspection::{ConsumerBacklog, MessageStatus};
+use crate::consumer::inspection::{ConsumerBacklog, ConsumerPosition, MessageStatus};
 use crate::output::Audience;
 use crate::sequence::Sequence;
 
@@ -40,6 +40,12 @@ impl Stream {
     #[must_use]
     pub fn backlog_of(&self, name: &str, audience: &dyn Audience) -> Option<ConsumerBacklog> {
         Some(self.consumers.get(name)?.backlog(&self.index, audience))
+    }
+
+    /// Where the backlog of a consumer is. `None` if there is no such consumer.
+    #[must_use]
+    pub fn position_of(&self, name: &str, audience: &dyn Audience) -> Option<ConsumerPosition> {
+        Some(self.consumers.get(name)?.position(audience))
     }
 
     /// How far each consumer has got with a committed message.

@@ -106,9 +106,8 @@ impl Replay {
                         .map_err(|error| error.description)?;
                 }
                 Key::Page(page) => {
-                    _ = stored
-                        .pages
-                        .insert(page, decode::<StoredPage>(&value)?.into_runs())
+                    let runs = decode::<StoredPage>(&value)?.into_runs();
+                    stored.pages.insert(page, runs);
                 }
                 Key::Summary(page) => _ = stored.summaries.insert(page, value),
                 Key::Consumer(name, part) => {
