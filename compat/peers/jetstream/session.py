@@ -130,6 +130,8 @@ class Session:
         # nats-server applies `max_msgs` before a rollup has made room.
         if self.config.get("max_msgs", -1) > 0:
             headers = {name: value for name, value in headers.items() if name != "Nats-Rollup"}
+        if headers.get("Nats-Rollup") == "all":
+            self._delete_consumers()
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers | conditions[condition]).items())
         block = f"NATS/1.0\r\n{lines}\r\n".encode() if lines else b""
         answer = self._json(f"{self.stream}.{subject}", str(next(self.bodies)).ljust(size, ".")[:size].encode(), block)
@@ -153,12 +155,19 @@ class Session:
     def delete(self, back: int) -> Arguments:
         return reduced(self._api("STREAM.MSG.DELETE", {"seq": self._sequence(back), "no_erase": True}), "success")
 
-    def purge(self, subject: str = "", keep: int = 0, back: int | None = None) -> Arguments:
+    def purge(self, subject: str = "", keep: int = 0, back: int | None = None) -> Arguments | None:
+        # A purge gives a stream that has never had a message the first sequence 1 in nats-server, and 0 in Walser.
+        if not self.last_sequence:
+            return None
         request = self._get_request(back, {"filter": subject} if subject else {}) | ({"keep": keep} if keep else {})
-        # After a partial purge, nats-server's consumers go on counting some of the purged messages.
-        for name in list(self.consumers) if request else ():
-            self.delete_consumer(name)
+        if request:
+            self._delete_consumers()
         return reduced(self._api("STREAM.PURGE", request), "success", "purged")
+
+    def _delete_consumers(self) -> None:
+        """After a partial purge or the rollup of a stream, nats-server's consumers go on counting some of the removed messages."""
+        for name in list(self.consumers):
+            self.delete_consumer(name)
 
     def add_consumer(self, name: str, subject: str, config: Arguments) -> Arguments | None:
         if name in self.consumers:
