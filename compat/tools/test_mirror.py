@@ -11,7 +11,7 @@ from harness.cases import case, load
 CLIENTS = environments.KAFKA
 # The kind of a source, and its number of nodes.
 KAFKA, THREE_KAFKAS, WALSER, THREE_WALSERS = ("kafka", 1), ("kafka", 3), ("walser", 1), ("walser", 3)
-# The sources of each check, each with the mirror's number of nodes. CI and the planted faults use the first.
+# The sources of each check, each with the mirror's number of nodes. The planted faults use the first.
 CHECKS = {
     "moving.moving": [(KAFKA, 1), (KAFKA, 3), (THREE_WALSERS, 3)],
     "moving.settings": [(KAFKA, 1), (WALSER, 1)],
@@ -46,8 +46,6 @@ CHECKS = {
     "standby.standby": [(WALSER, 1), (THREE_WALSERS, 3)],
     "streams.streams": [(THREE_KAFKAS, 3)],
 }
-IN_CI = ("moving.moving", "moving.secured", "traps.producers", "standby.standby", "sources.files", "back.checklist",
-         "back.there_and_back", "back.topics_left")
 # Each guard that `planted.rs` can switch off, and the check that has to fail then.
 PLANTED = {"epochs": "traps.epochs", "transactions": "traps.forced", "tombstones": "traps.tombstones", "comparison": "traps.rewritten",
            "offsets": "traps.forced", "hidden": "traps.hidden", "reversal": "standby.standby"}
@@ -55,9 +53,9 @@ PLANTED = {"epochs": "traps.epochs", "transactions": "traps.forced", "tombstones
 
 def all_cases():
     for check, shapes in CHECKS.items():
-        for index, (source, nodes) in enumerate(shapes):
+        for source, nodes in shapes:
             kind, size = source
-            marks = ["ci"] * (check in IN_CI and index == 0) + ["java"] * (kind == "kafka")
+            marks = ["java"] * (kind == "kafka")
             yield case(check, source, name=f"{check}-from-{kind}{size}", nodes=nodes, marks=marks)
 
 

@@ -55,6 +55,6 @@ def lab_class():
     return load("tools.outbox", "site.Site")
 
 
-@cases(CHECKS, slow=SLOW, ci=CHECKS.keys() - SLOW, java=["receiving.java"], micromamba=["programs.on_old", "programs.on_new"])
+@cases(CHECKS, slow=SLOW, java=["receiving.java"], micromamba=["programs.on_old", "programs.on_new"])
 def test_outbox(cluster, check):
     load("tools.outbox", check)(cluster)

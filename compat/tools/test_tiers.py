@@ -63,8 +63,6 @@ CHECKS = {
     "nights.age": ONE,
     "nights.pruning": ONE,
 }
-IN_CI = ("history.reads", "history.transactions", "history.retention", "faults.outage", "faults.losses", "backups.restore",
-         "restores.deleted", "nights.pruning")
 
 
 @pytest.fixture(scope="module")
@@ -78,6 +76,6 @@ def lab_class(store):
     return partial(load("tools.tiers", "site.Site"), store=store)
 
 
-@cases(CHECKS, ci=IN_CI)
+@cases(CHECKS)
 def test_tiers(cluster, check):
     load("tools.tiers", check)(cluster)

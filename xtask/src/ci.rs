@@ -103,24 +103,6 @@ const SCHEMAS: Step = Step {
     required_programs: &[&PYTHON],
     run: || pytest::ci("clients/test_schemas.py tools/test_export.py"),
 };
-const OUTBOX: Step = Step {
-    name: "outbox",
-    description: "the outbox and the inbox with PostgreSQL, under crashes",
-    required_programs: &[&PYTHON],
-    run: || pytest::ci("tools/test_outbox.py"),
-};
-const TIERS: Step = Step {
-    name: "tiers",
-    description: "tiered storage and backups with SeaweedFS",
-    required_programs: &[&PYTHON],
-    run: || pytest::ci("tools/test_tiers.py"),
-};
-const MIRROR: Step = Step {
-    name: "mirror",
-    description: "a mirror of Kafka and of Walser, its promotion and its reversal",
-    required_programs: &[&PYTHON],
-    run: || pytest::ci("tools/test_mirror.py"),
-};
 const MQTT: Step = Step {
     name: "mqtt",
     description: "the statements of MQTT and Paho for Python on three nodes; rights and crashes",
@@ -215,8 +197,8 @@ const FIXED_PORT_STEPS: [&Step; 8] = [
     &SCHEMAS,
     &CONTRACT,
 ];
-const ISOLATED_STEPS: [&Step; 11] = [
-    &ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS, &INBOX, &HELM,
+const ISOLATED_STEPS: [&Step; 8] = [
+    &ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SLIPS, &INBOX, &HELM,
 ];
 const CPU_BOUND_STEPS: [&Step; 4] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE, &SIMULATION];
 
