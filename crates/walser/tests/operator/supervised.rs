@@ -156,7 +156,9 @@ fn a_node_can_stop_while_a_partition_cannot_grow() {
     );
     fleet.out(1, "cluster check --in-sync --wait 40");
     fleet.stop(2);
-    fleet.start(&[3, 4]);
+    // If node 4 came first, it could become a voter beside the stopped node 2.
+    fleet.start(&[3]);
+    fleet.start(&[4]);
 
     fleet.out(1, "cluster check --can-stop 4 --wait 40");
     fleet.out(1, "cluster check --can-stop 2 --wait 40");
