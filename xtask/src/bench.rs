@@ -11,13 +11,14 @@ use anyhow::{Context, Result, bail};
 use crate::paths;
 
 /// The benchmarks that need real clients.
-const SCRIPTS: [(&str, &str); 6] = [
+const SCRIPTS: [(&str, &str); 7] = [
     ("--endurance", "bench/scripts/endurance/run.py"),
     ("--tls", "bench/scripts/tls_cost.py"),
     ("--rocketmq", "bench/scripts/rocketmq_speed.py"),
     ("--mqtt", "bench/scripts/mqtt_speed.py"),
     ("--amqp", "bench/scripts/amqp_speed.py"),
     ("--nats", "bench/scripts/nats_speed.py"),
+    ("--jetstream", "bench/scripts/jetstream_speed.py"),
 ];
 
 /// Runs `cargo xtask bench`: builds the benchmark and the broker that it measures, and passes
