@@ -18,7 +18,7 @@ use crate::time::{NO_TIME, Now, format_time};
 
 /// The permissions of a user, as far as they depend on a stream's consumers and subjects.
 pub trait Caller {
-    /// Who it is.
+    /// Its principal and its address.
     fn as_creator(&self) -> Creator;
 
     /// Whether it may read the stream's messages that a filter selects.

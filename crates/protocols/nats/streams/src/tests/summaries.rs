@@ -7,7 +7,7 @@ use crate::checkpoint::Key;
 use crate::limits::SUMMARY_DELAY_MS;
 use crate::{Change, Urgency};
 
-/// Lets enough time pass for all summaries, and stores them.
+/// Waits until all summaries are due, and stores them.
 fn summarize(leader: &mut Leader) {
     leader.wait(SUMMARY_DELAY_MS);
     leader.wait(SUMMARY_DELAY_MS);
