@@ -130,7 +130,7 @@ func pulls() figures {
 
 	return timed(func(end time.Time) int {
 		deliveries := make(chan jetstream.Msg, *window)
-		// nats.go skips its next pull if a whole batch arrives while it sends one. MaxAckPending limits the window.
+		// With pulls as small as the window, nats.go can stall on either server. MaxAckPending limits the window.
 		consuming := must(consumer.Consume(func(message jetstream.Msg) { deliveries <- message }, jetstream.PullMaxMessages(20**window)))
 		defer consuming.Stop()
 
